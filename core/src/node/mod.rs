@@ -566,7 +566,8 @@ impl<S: Service> Node<S> {
         if self.participates() {
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
-            replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed);
+            let time = |payload: &[u8]| machine.service().execution_time(Time::ZERO, &mut [payload].into_iter());
+            replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed, &time);
         }
         self.journal.flush(self.now, out);
         is_urgent

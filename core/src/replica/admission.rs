@@ -13,6 +13,8 @@
 //! - *Fair shares.* In both queues [tenants](crate::fair) take turns. So the expected wait of a command depends on the
 //!   queued bytes of its own tenant, and a flood is refused while the commands of others are admitted. While
 //!   several users write, the send window is short. Addresses do not count here: one application has many.
+//! - *Costly commands.* A short command may visit many keys. Its estimated time counts against the turns of its tenant,
+//!   and only one batch with much such work is in flight.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
@@ -53,6 +55,13 @@ const DELAY_MAX: u64 = 4;
 const BYPASS_RATIO: usize = 16;
 /// No command bypasses the queue while this many urgent commands are waiting.
 const BYPASS_MAX: usize = 16;
+/// A batch ends with the command that brings its estimated execution time to this.
+const COSTLY_BATCH_TIME: Span = Span::millis(10);
+/// The execution time that counts like one byte in the fair queue.
+const BYTE_TIME: Span = Span::nanos(16);
+
+/// Estimates how long the payload of a write takes to execute. It is zero for one that touches few keys.
+pub type ExecutionTime<'a> = &'a dyn Fn(&[u8]) -> Span;
 
 /// The recipient of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,6 +252,8 @@ pub(super) struct Backlog {
     window: SendWindow,
     /// The user of the last ordinary command that had one.
     last_user: Option<Tenant>,
+    /// The send number of the costly batch in flight. No ordinary command follows until it is acknowledged.
+    costly_send: Option<u64>,
     /// For each group of urgent commands in flight: its send number (see [`Backlog::take_urgent`]), and its size in
     /// bytes. The send window does not count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
@@ -264,6 +275,7 @@ impl Backlog {
             urgent_bytes_by_connection: BTreeMap::new(),
             window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
             last_user: None,
+            costly_send: None,
             urgent_sends: VecDeque::new(),
             urgent_bytes_in_flight: 0,
         }
@@ -439,7 +451,7 @@ impl Backlog {
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let in_flight = self.window.in_flight();
         let fits = |size| in_flight == 0 || in_flight + size as u64 <= self.window.limit(now);
-        self.ordinary.front().is_some_and(|first| fits(first.request.size()))
+        self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
     /// The size in bytes at which a batch is full. Several batches fit in the send window, so that links and disks work
@@ -490,6 +502,7 @@ impl Backlog {
         options: &Options,
         number: u64,
         room: &mut BatchCapacity,
+        execution_time: ExecutionTime,
         mut take: impl FnMut(Queued),
     ) -> u64 {
         if !self.may_send_ordinary(turn.now) {
@@ -497,12 +510,20 @@ impl Backlog {
         }
         let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
-        loop {
+        let mut batch_time = Span::ZERO;
+        while self.costly_send.is_none() {
             self.expire_front(turn);
             let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
             bytes += queued.request.size();
+            if let Command::Request { payload, .. } = &queued.request.command
+                && let time @ Span(1..) = execution_time(payload)
+            {
+                self.ordinary.charge(queued.request.caller.borrowed().tenant(), (time.0 / BYTE_TIME.0) as usize);
+                batch_time = batch_time + time;
+                self.costly_send = (batch_time >= COSTLY_BATCH_TIME).then_some(number);
+            }
             take(queued);
         }
         if bytes > 0 {
@@ -516,6 +537,7 @@ impl Backlog {
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
         self.window.acknowledge(now, number);
+        self.costly_send.take_if(|costly| *costly <= number);
         self.acknowledge_urgent(number);
     }
 

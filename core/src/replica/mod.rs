@@ -93,6 +93,7 @@ use crate::{
     options::{NodeConfig, Options},
     time::{Span, Time},
 };
+use admission::ExecutionTime;
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use commit::{CommitTracker, IncompleteLog};
 use congestion::BulkTransfers;
@@ -399,10 +400,16 @@ impl Replica {
 
     /// Ends one iteration of the driver's loop: proposes queued requests, starts a round that confirms waiting reads,
     /// and records the commit index if the journal is about to sync anyway.
-    pub fn end_turn(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: HasExecuted) {
+    pub fn end_turn(
+        &mut self,
+        turn: &mut Turn,
+        next_expiry: Option<Time>,
+        has_executed: HasExecuted,
+        execution_time: ExecutionTime,
+    ) {
         self.forward_queued(turn);
         self.request_read_index(turn);
-        self.propose_ready(turn, next_expiry, has_executed);
+        self.propose_ready(turn, next_expiry, has_executed, execution_time);
         self.confirm_reads(turn);
         if self.wants_high_water() {
             self.begin_quorum_reads(turn);

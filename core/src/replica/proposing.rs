@@ -16,7 +16,7 @@
 use super::{
     Replica, Role,
     admission::Waiter,
-    admission::{Request, refuse},
+    admission::{ExecutionTime, Request, refuse},
     leader::Leader,
     request_queue::{BatchInputs, HasExecuted},
     turn::Turn,
@@ -127,7 +127,13 @@ impl Replica {
     }
 
     /// Proposes everything that is ready, as far as the window allows.
-    pub(super) fn propose_ready(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: HasExecuted) {
+    pub(super) fn propose_ready(
+        &mut self,
+        turn: &mut Turn,
+        next_expiry: Option<Time>,
+        has_executed: HasExecuted,
+        execution_time: ExecutionTime,
+    ) {
         self.requests.backlog.expire_front(turn);
         while let Some(next) = self.next_proposal(turn.now, next_expiry) {
             match next {
@@ -140,7 +146,7 @@ impl Replica {
                     let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
                     self.propose(turn, change, false, None);
                 }
-                Next::Queued => self.propose_queued(turn, has_executed),
+                Next::Queued => self.propose_queued(turn, has_executed, execution_time),
                 Next::Tick => {
                     let leader = self.role.leader_mut();
                     let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
@@ -150,13 +156,14 @@ impl Replica {
         }
     }
 
-    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted) {
+    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
         let has_lagging_learner = self.has_lagging_learner(turn.now);
         let leader = self.role.leader_mut();
         let cut = BatchInputs {
             index: leader.window.next(),
             stamp: leader.stamp(turn.now),
             has_executed,
+            execution_time,
             has_lagging_learner,
         };
         let (batch, origin) = self.requests.cut(turn, &self.options, &cut);

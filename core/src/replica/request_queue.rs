@@ -18,7 +18,7 @@
 //! sessions alone make a write take effect once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse},
+    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, refuse},
     batch_delay::BatchDelay,
     forwarding,
     turn::Turn,
@@ -109,6 +109,7 @@ pub(super) struct BatchInputs<'a> {
     pub(super) index: Index,
     pub(super) stamp: Stamp,
     pub(super) has_executed: HasExecuted<'a>,
+    pub(super) execution_time: ExecutionTime<'a>,
     /// Whether a learner is lagging: see [`Throttle`].
     pub(super) has_lagging_learner: bool,
 }
@@ -218,7 +219,11 @@ impl RequestQueue {
         if !self.is_ordinary_next {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
-        let bytes = if is_permitted { backlog.take_ordinary(turn, options, index.0, &mut room, &mut take) } else { 0 };
+        let bytes = if is_permitted {
+            backlog.take_ordinary(turn, options, index.0, &mut room, cut.execution_time, &mut take)
+        } else {
+            0
+        };
         if self.is_ordinary_next {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
