@@ -7,6 +7,9 @@ use crate::{
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
+/// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
+pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
+
 /// Limits for all clients together, and for each of their streams. Calls and sessions have a
 /// [reserve](iosdb_core::fair::has_room) beyond their limit, for tenants that hold few.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

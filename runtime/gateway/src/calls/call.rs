@@ -8,7 +8,7 @@ use super::{
 use crate::{
     error::{self, Error},
     ids::CallId,
-    limits::Limits,
+    limits::{Limits, SMALL_REQUEST_BYTES},
     messages::etcdserverpb::ResponseHeader,
     refusals::Limit,
     status::{MemberStatus, member_id},
@@ -20,8 +20,6 @@ use iosdb_core::{Caller, Revision, Span, Time};
 use prost::Message;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
-/// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
-const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// A tenant may use this fraction of the memory for requests even if others have filled it.
 const GUARANTEED_SHARE_DIVISOR: usize = 64;
 /// A message of up to this many bytes is sent in one piece, even if it could share a part with others.

@@ -13,16 +13,17 @@ mod session;
 
 use crate::{
     ids::{CallId, RequestId},
-    limits::{Limits, ReachedLimits},
+    limits::{Limits, ReachedLimits, SMALL_REQUEST_BYTES},
 };
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
-    fair::{Tenant, has_room},
+    fair::{Shares, Tenant, has_room},
     message::{ClientRequest, ClientResponse},
 };
 use session::{Outbox, Session};
+use std::collections::BTreeMap;
 
 /// The connection for requests without a session.
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
@@ -61,11 +62,15 @@ pub(crate) struct Sessions {
     reached_limits: ReachedLimits,
     seed: u64,
     outbox: Outbox,
+    /// The large requests without an outcome. They are counted here, because they outlive a cancelled call.
+    large: BTreeMap<RequestId, (Tenant, usize)>,
+    large_bytes: Shares,
 }
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        Self { pool: Vec::new(), uses: Vec::new(), limits, reached_limits, seed, outbox: Outbox::default() }
+        let (pool, uses, outbox, large, large_bytes) = Default::default();
+        Self { pool, uses, limits, reached_limits, seed, outbox, large, large_bytes }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -95,6 +100,14 @@ impl Sessions {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         let Limits { session_requests_max, sessions_max, .. } = self.limits;
         let tenant = caller.borrowed().tenant();
+        if payload.len() > SMALL_REQUEST_BYTES {
+            if !self.large_bytes.has_room(tenant, self.limits.request_memory_max) {
+                let why = WhyNotDone::QueueFull { limit: self.large.len() };
+                return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+            }
+            self.large.insert(id, (tenant, payload.len()));
+            self.large_bytes.add(tenant, payload.len());
+        }
         let Some(index) = self.choose(tenant, is_urgent) else {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
@@ -163,7 +176,11 @@ impl Sessions {
     }
 
     pub fn next_outcome(&mut self) -> Option<(RequestId, Outcome)> {
-        self.outbox.outcomes.pop_front()
+        let (id, outcome) = self.outbox.outcomes.pop_front()?;
+        if let Some((tenant, bytes)) = self.large.remove(&id) {
+            self.large_bytes.subtract(tenant, bytes);
+        }
+        Some((id, outcome))
     }
 }
 
@@ -229,6 +246,20 @@ mod tests {
             assert!(!used.contains(&connection));
             used.push(connection);
         }
+    }
+
+    #[test]
+    fn large_requests_count_against_their_user_until_their_outcome() {
+        let limits = Limits { request_memory_max: 10_000, ..Limits::default() };
+        let mut sessions = Sessions::new(limits, ReachedLimits::default(), 1);
+        let is_refused = [(1, "eve"), (2, "eve"), (3, "eve"), (4, "ada")].map(|(id, user)| {
+            let (caller, payload) = (Caller::ANONYMOUS.with_user(user).unwrap(), vec![0; 5000].into());
+            sessions.submit(Time(1), RequestId(id), StoreRequest { caller, payload, ..read(false) });
+            sessions.next_outcome().is_some()
+        });
+        assert_eq!(is_refused, [false, false, true, false]);
+        sessions.wake(Time::ZERO + Span::secs(6));
+        assert_eq!((std::iter::from_fn(|| sessions.next_outcome()).count(), sessions.large_bytes.total()), (3, 0));
     }
 
     #[test]
