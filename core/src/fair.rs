@@ -1,6 +1,9 @@
 //! Fair shares of queues and limits, so that a flood from one [`Tenant`] delays that tenant and not the others.
 
-use crate::audit::{self, AuditResult};
+use crate::{
+    audit::{self, AuditResult},
+    time::{Span, Time},
+};
 use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
 use core::net::IpAddr;
 use xxhash_rust::xxh3::xxh3_64;
@@ -84,6 +87,26 @@ impl FromIterator<(Tenant, usize)> for Shares {
         let mut shares = Self::default();
         amounts.into_iter().for_each(|(tenant, amount)| shares.add(tenant, amount));
         shares
+    }
+}
+
+/// A token bucket for each tenant, as the time by which all its admitted work is paid for.
+#[derive(Clone, Default, Debug)]
+pub struct TokenBuckets(BTreeMap<Tenant, Time>);
+
+impl TokenBuckets {
+    /// Charges `cost`, unless the tenant owes more than `burst`. The error says how long it has to wait.
+    pub fn take(&mut self, now: Time, tenant: Tenant, cost: Span, burst: Span) -> Result<(), Span> {
+        if !self.0.contains_key(&tenant) {
+            // A full bucket needs no entry, so the map does not grow with tenants that have left.
+            self.0.retain(|_, paid_at| *paid_at > now);
+        }
+        let paid_at = self.0.entry(tenant).or_insert(now);
+        if *paid_at > now + burst {
+            return Err(paid_at.since(now + burst));
+        }
+        *paid_at = now.max(*paid_at) + cost;
+        Ok(())
     }
 }
 

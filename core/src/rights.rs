@@ -62,7 +62,7 @@ pub struct AuthStatus {
 /// The limits that an administrator has set for a user. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UserLimits {
-    /// Reads, writes and new watches at each member. Refreshes of leases do not count.
+    /// Reads, writes and new watches at each member. Refreshes of leases and sessions count only in a flood.
     pub requests_per_second: Option<NonZeroU32>,
     /// Open watches at each member.
     pub watches: Option<NonZeroU32>,

@@ -1,33 +1,34 @@
 //! Enforces [`UserLimits::requests_per_second`](crate::rights::UserLimits) at this member.
 
 use crate::{
-    fair::Tenant,
+    fair::{Tenant, TokenBuckets},
     message::Refusal,
     time::{Span, Time},
 };
-use alloc::collections::BTreeMap;
 use core::num::NonZeroU32;
 
 /// A user who has been idle may send the requests of this much time at once.
 const BURST: Span = Span::secs(1);
+/// The cost of each started KiB of a command that the limit of a user does not cover.
+const EXEMPT_COST: Span = Span::millis(1);
 
-/// For each user with a limit: the time by which the rate has paid for all admitted requests (a token bucket).
 #[derive(Clone, Default, Debug)]
-pub(super) struct RateLimits(BTreeMap<Tenant, Time>);
+pub(super) struct RateLimits {
+    requests: TokenBuckets,
+    exempt: TokenBuckets,
+}
 
 impl RateLimits {
     pub fn admit(&mut self, now: Time, tenant: Tenant, limit: NonZeroU32) -> Result<(), Refusal> {
-        if !self.0.contains_key(&tenant) {
-            // A full bucket needs no entry, so the map does not grow with deleted users.
-            self.0.retain(|_, paid_at| *paid_at > now);
-        }
-        let paid_at = self.0.entry(tenant).or_insert(now);
-        let next = now.max(*paid_at) + Span(Span::secs(1).0 / u64::from(limit.get()));
-        if next > now + BURST {
-            return Err(Refusal::RateLimited { limit: limit.get(), retry_after: next.since(now + BURST) });
-        }
-        *paid_at = next;
-        Ok(())
+        let cost = Span(Span::secs(1).0 / u64::from(limit.get()));
+        let refusal = |retry_after| Refusal::RateLimited { limit: limit.get(), retry_after };
+        self.requests.take(now, tenant, cost, Span(BURST.0 - cost.0)).map_err(refusal)
+    }
+
+    /// Admits a command at a fixed rate.
+    pub fn admit_exempt(&mut self, now: Time, tenant: Tenant, bytes: usize) -> Result<(), Refusal> {
+        let cost = EXEMPT_COST.times(1 + (bytes >> 10) as u64);
+        self.exempt.take(now, tenant, cost, BURST).map_err(|retry_after| Refusal::Overloaded { retry_after })
     }
 }
 

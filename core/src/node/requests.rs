@@ -106,7 +106,15 @@ impl<S: Service> Node<S> {
             return Err(Refusal::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            (Some(_), Body::Write { payload, .. }) if service.is_urgent(payload) => Ok(()),
+            // A user at his limit must keep his leases and sessions, so these have a bucket of their own.
+            (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
+                let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
+                exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
+            }
+            (Some(limit), Body::Register | Body::KeepAlive { .. } | Body::Close { .. }) => {
+                let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), 0);
+                exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
+            }
             (Some(limit), Body::Write { .. } | Body::Read { .. } | Body::Watch { .. }) => {
                 self.rate_limits.admit(self.now, caller.tenant(), limit)
             }
@@ -148,6 +156,8 @@ impl<S: Service> Node<S> {
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
+            // The gateway passes on a certificate with any name. Its user may be new, or deleted.
+            self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {
             self.machine.check(Access::Write, payload)?;

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, NodeId, NodeStep, Note, Options,
-    Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
+    Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note,
+    Options, Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
     service::Service,
 };
 use iosdb_store::{
-    Keys, Operation, Store, Watch,
+    Keys, List, Operation, Store, Watch,
     auth::{Allow, AuthReply, AuthRequest, Subject},
-    encode,
+    encode, encode_list,
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -253,4 +253,31 @@ fn a_new_leader_denies_no_user_that_it_has_yet_to_learn_of() {
     }
     assert!(has_lagged);
     world.register(new, "bob");
+}
+
+#[test]
+fn refreshes_of_a_limited_user_and_writes_of_an_unknown_one_are_bounded() {
+    let mut world = World::new();
+    let session = world.register(N0, "ada");
+    let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
+    world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
+    let ids = encode_list(&[LeaseId(u64::MAX); 13_000]);
+    let payload = encode(&[Operation::Refresh { leases: List::new(&ids) }]).unwrap();
+    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+    for (id, connection, user, body, expected) in [
+        (N0, 2, "ada", write.clone(), 5..15),
+        (N0, 2, "ada", Body::KeepAlive { session }, 1000..1005),
+        (NodeId(1), ConnectionId::FIRST_LOCAL, "eve", write, 5..15),
+    ] {
+        world.cluster.run_for(Span::secs(3));
+        world.cluster.last_response = None;
+        let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
+        let admitted = (0..2000).take_while(|_| {
+            world.cluster.feed(id, Input::Client { connection: ConnectionId(connection), request: request.clone() });
+            world.cluster.last_response.is_none()
+        });
+        let admitted = admitted.count();
+        assert!(expected.contains(&admitted), "{admitted} times {request}");
+        world.cluster.finish_turn(id);
+    }
 }
