@@ -24,6 +24,9 @@ use std::collections::VecDeque;
 /// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 
+/// A body with more [elements](json::count_elements) is decoded only after its caller is checked.
+const SIMPLE_ELEMENTS_MAX: usize = 64;
+
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
 pub(crate) const HEADER_COUNT_MAX: usize = 100;
 
@@ -78,7 +81,9 @@ impl Exchange {
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
                 let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
                 let credentials = credentials_of(request.headers());
-                events.push(Event::Open { stream, path: method.path.clone(), user_agent, credentials, needs_leader });
+                let (path, undecoded) = (method.path.clone(), messages.is_none().then_some(method));
+                events.push(Event::Open { stream, path, user_agent, credentials, needs_leader, undecoded });
+                let messages = messages.unwrap_or_else(|| vec![request.into_body()]);
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
                 events.push(Event::End { stream });
             }
@@ -182,12 +187,12 @@ impl Exchange {
     }
 }
 
-/// The method and the messages of a request to the JSON gateway.
+/// The method and the messages of a request to the JSON gateway. A complex body is left to its call.
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,
     allowed_hosts: &AllowedHosts,
-) -> Result<(&'static Method, Vec<Bytes>), Response<Bytes>> {
+) -> Result<(&'static Method, Option<Vec<Bytes>>), Response<Bytes>> {
     let method = method.map_err(|why| refusal(StatusCode::NOT_FOUND, &why))?;
     if request.method() != http::Method::POST {
         let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, &error::METHOD_NOT_ALLOWED);
@@ -196,8 +201,11 @@ fn decode(
     }
     let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
     browsers::check(request, allowed_hosts, Access::Write).map_err(refuse)?;
+    if json::count_elements(request.body()) > SIMPLE_ELEMENTS_MAX {
+        return Ok((method, None));
+    }
     let messages = method.decode(request.body()).map_err(|why| refusal(why.code.http_status(), &why))?;
-    Ok((method, messages))
+    Ok((method, Some(messages)))
 }
 
 fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {

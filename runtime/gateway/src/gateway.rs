@@ -8,6 +8,7 @@ use crate::{
     connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
+    json,
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
     refusals::{Limit, Refusals},
@@ -609,9 +610,9 @@ impl Gateway {
     fn handle(&mut self, connection: ConnectionId, event: Event) {
         let stream_id = |number| StreamId { connection, number };
         match event {
-            Event::Open { stream, path, user_agent, credentials, needs_leader } => {
+            Event::Open { stream, path, user_agent, credentials, needs_leader, undecoded } => {
                 let caller = self.caller_of(connection, user_agent.as_ref());
-                self.open(stream_id(stream), &path, caller, credentials, needs_leader);
+                self.open(stream_id(stream), &path, caller, credentials, needs_leader, undecoded);
             }
             Event::Message { stream, message } => {
                 self.call_counts.received_bytes += message.len() as u64;
@@ -654,6 +655,7 @@ impl Gateway {
         caller: Caller,
         credentials: Option<HeaderValue>,
         needs_leader: bool,
+        undecoded: Option<&'static json::Method>,
     ) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
@@ -671,13 +673,19 @@ impl Gateway {
         } else if let Some((need, serve)) = services::find(path) {
             let is_checked = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
             let admit = async move |mut call: Call| {
-                call.admit(credentials, need).await?;
+                if is_checked {
+                    call.admit(credentials, need).await?;
+                }
+                if let Some(method) = undecoded {
+                    call.decode_json(method).await?;
+                }
                 serve(call).await
             };
             let client = (caller, self.is_confidential(stream.connection));
+            let is_ready = !is_checked && undecoded.is_none();
             let call = self
                 .calls
-                .start(client, needs_leader, |call| if is_checked { Box::pin(admit(call)) } else { serve(call) });
+                .start(client, needs_leader, |call| if is_ready { serve(call) } else { Box::pin(admit(call)) });
             self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
             *self.in_flight_counts.entry(stream.connection).or_default() += 1;

@@ -27,6 +27,11 @@ const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
+/// Counts the objects and fields of a body, which cost far more to decode than their few bytes suggest.
+pub(crate) fn count_elements(body: &[u8]) -> usize {
+    body.iter().filter(|byte| matches!(byte, b'{' | b',')).count()
+}
+
 /// A method that can be called through the JSON gateway.
 #[derive(Debug)]
 pub(crate) struct Method {

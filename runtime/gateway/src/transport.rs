@@ -48,6 +48,8 @@ pub(crate) enum Event {
         credentials: Option<http::HeaderValue>,
         /// The client wants an error if this member has no leader.
         needs_leader: bool,
+        /// If set, the only message is a body in JSON, which the call decodes.
+        undecoded: Option<&'static crate::json::Method>,
     },
     Message {
         stream: u32,

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     error::{self, Error},
     ids::CallId,
+    json,
     limits::{Limits, SMALL_REQUEST_BYTES},
     messages::etcdserverpb::ResponseHeader,
     refusals::Limit,
@@ -26,6 +27,11 @@ const GUARANTEED_SHARE_DIVISOR: usize = 64;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// How often a call that waits for memory looks whether there is room.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
+/// The most [elements](json::count_elements) in one body.
+const JSON_ELEMENTS_MAX: usize = 1 << 17;
+/// A tenant may decode one element in this time, which is several times what that takes, and so much at once.
+const JSON_ELEMENT_COST: Span = Span::nanos(4000);
+const JSON_BURST: Span = Span::millis(20);
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
@@ -92,6 +98,27 @@ impl Call {
         let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
         self.hold(request.len())?;
         Ok(request)
+    }
+
+    /// Replaces the body in the inbox with its messages. A tenant waits here, so that its bodies leave time for others.
+    pub async fn decode_json(&self, method: &json::Method) -> Result<(), Error> {
+        let (body, _end) = (self.request().await?, self.message().await);
+        let elements = json::count_elements(&body);
+        if elements > JSON_ELEMENTS_MAX {
+            return Err(error::REQUEST_TOO_LARGE);
+        }
+        let (tenant, cost) = (self.inbox.borrow().tenant, JSON_ELEMENT_COST.times(elements as u64));
+        let take = |now| self.shared.borrow_mut().decoding.take(now, tenant, cost, JSON_BURST);
+        let deadline = self.now() + super::REQUEST_TIMEOUT;
+        while let Err(wait) = take(self.now()) {
+            if self.now() >= deadline {
+                return Err(error::TOO_MANY_REQUESTS.at(Limit::Overload));
+            }
+            self.sleep(wait + JSON_BURST).await;
+        }
+        let messages = method.decode(&body)?.into_iter().map(CallEvent::Message);
+        messages.chain([CallEvent::EndOfMessages]).for_each(|event| self.inbox.borrow_mut().push(event));
+        Ok(())
     }
 
     /// Counts a request toward the call's memory until the call ends. Fails if there is no room for it.

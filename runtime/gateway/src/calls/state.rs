@@ -12,7 +12,11 @@ use crate::{
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{Caller, Span, Time, client::Outcome, fair::Shares};
+use iosdb_core::{
+    Caller, Span, Time,
+    client::Outcome,
+    fair::{Shares, TokenBuckets},
+};
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,6 +57,8 @@ pub(super) struct Shared {
     pub calls: Shares,
     /// The bytes of the large requests that the calls of each tenant hold.
     pub request_bytes: Shares,
+    /// The time that each tenant has taken for decoding JSON.
+    pub decoding: TokenBuckets,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -76,6 +82,7 @@ impl Shared {
             reached_limits,
             calls: Shares::default(),
             request_bytes: Shares::default(),
+            decoding: TokenBuckets::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),

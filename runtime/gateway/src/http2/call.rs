@@ -69,6 +69,7 @@ impl Stream {
             let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
             let credentials = credentials_of(request.headers());
             events.push(Event::Open {
+                undecoded: None,
                 stream,
                 path: request.uri().path().to_owned(),
                 user_agent,

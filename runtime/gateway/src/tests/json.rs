@@ -221,3 +221,17 @@ fn a_long_event_is_one_line() {
     let response: Value = serde_json::from_str(line).unwrap();
     assert_eq!(response["result"]["events"][0]["kv"]["value"], "A".repeat(8000));
 }
+
+#[test]
+fn complex_bodies_are_bounded_in_size_and_rate() {
+    let mut client = JsonClient::new();
+    let body = |objects| format!(r#"{{"key": "aw==", "unknown": [{}0]}}"#, "{},".repeat(objects));
+    assert!(client.post("/v3/kv/put", "", &body(70_000)).1.contains("request is too large"));
+    assert_eq!(client.post("/v3/kv/put", "", &body(50_000)).0, 200);
+    assert_eq!(client.post("/v3/kv/put", "", &body(1)).0, 200);
+    let next = body(100);
+    client.send(&format!("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{next}", next.len()));
+    assert_eq!(client.received, "");
+    client.world.wait(Span::secs(1));
+    assert_eq!(client.take().0, 200);
+}
