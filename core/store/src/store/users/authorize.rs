@@ -12,11 +12,18 @@ use crate::{
     auth::{AuthRequest, BUILT_IN_ROLES, ROOT, Subject},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
-use core::num::NonZeroU64;
+use core::{
+    cell::{Cell, OnceCell},
+    num::NonZeroU64,
+};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
     rights::{Action, Denial, Right},
 };
+
+/// The check of an interval may visit every permission of a user with several roles. So after this many intervals in
+/// one request, the roles are merged.
+const MERGE_AFTER: usize = 16;
 
 impl Users {
     /// The user of a caller, or `None` for a member.
@@ -72,7 +79,8 @@ impl Store {
             return Ok(true);
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
-        let mut check = Check { store: self, name, user, roles, checked_leases: BTreeSet::new() };
+        let (checked_intervals, merged, checked_leases) = Default::default();
+        let mut check = Check { store: self, name, user, roles, checked_intervals, merged, checked_leases };
         Ok(match action {
             Action::Request(request) => check.all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.reads(watch.keys)),
@@ -98,6 +106,8 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
+    checked_intervals: Cell<usize>,
+    merged: OnceCell<Role>,
     /// The leases whose keys are all writable. A request may name each of them many times.
     checked_leases: BTreeSet<LeaseId>,
 }
@@ -172,6 +182,13 @@ impl<'s> Check<'s> {
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
+        if self.roles.len() > 1
+            && !matches!(keys, Keys::One(_))
+            && self.checked_intervals.replace(self.checked_intervals.get() + 1) >= MERGE_AFTER
+        {
+            let merge = || Role::from(self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>());
+            return covers([intervals(self.merged.get_or_init(merge))].into_iter(), keys);
+        }
         covers(self.roles.iter().map(|role| intervals(role)), keys)
     }
 

@@ -493,3 +493,18 @@ fn the_summary_of_a_refused_request_is_one_short_line_without_a_secret() {
     assert!(summary(Operation::get(&[b'k'; 9999])).len() < 300);
     assert_eq!(Store::default().summarize(Action::Request(&[255])), "a malformed request");
 }
+
+#[test]
+fn the_last_of_many_intervals_gets_the_same_verdict_as_a_single_one() {
+    let mut it = Harness::new();
+    it.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    it.permit("ada", b"a", b"b", Allow::ReadWrite);
+    it.permit("bob", b"b", b"c", Allow::Read);
+    it.permit("bob", b"\0", b"a", Allow::Write);
+    let allowed = encode_list(&[Operation::count(Keys::Between(b"a", b"c"))]).repeat(40);
+    let verdict = |request: &[u8]| it.store.authorize(user("ada").borrowed(), Action::Request(request));
+    let random = &mut Random(ChaCha8Rng::seed_from_u64(1));
+    for last in (0..1000).map(|_| random.operations(&KEYS, 0)) {
+        assert_eq!(verdict(&[&allowed[..], &last].concat()), verdict(&last));
+    }
+}
