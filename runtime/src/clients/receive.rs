@@ -46,6 +46,8 @@ impl Clients {
             if let Err(why) = self.read(now, id, None, &mut { READ_BYTES_PER_TURN }, inputs) {
                 self.close(now, id, &why, inputs);
             }
+            // An HTTP request may have arrived with the end of the handshake.
+            self.promote(now, id, inputs);
         }
     }
 
@@ -109,6 +111,18 @@ impl Clients {
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
+    /// Makes a surplus connection an ordinary one, if there is room or it may replace another. Returns whether it did.
+    fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
+        if let Some((other, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
+            self.close(now, other, why, inputs);
+        }
+        let is_promoted = self.table.promote(id);
+        if is_promoted && let Some(connection) = self.table.get(id) {
+            self.gateway.set_scope(id, connection.scope());
+        }
+        is_promoted
+    }
+
     /// Reads from one connection. `batch_index` is its position in the last io_uring batch, if any. An error is the
     /// reason to close the connection.
     fn read(
@@ -119,15 +133,9 @@ impl Clients {
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
-        if let Some((idle, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
-            self.close(now, idle, why, inputs);
-        }
-        let is_promoted = self.table.promote(id);
+        let is_promoted = self.promote(now, id, inputs);
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_in_read_queue = false;
-        if is_promoted {
-            self.gateway.set_scope(id, connection.scope());
-        }
         if !connection.may_read() {
             return Ok(());
         }

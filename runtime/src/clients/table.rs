@@ -3,7 +3,8 @@
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
 //! native protocol. Failing that, it replaces one of the IP address with the most connections, if that has more than
-//! twice as many as its own address. If none can be replaced, the new connection is *surplus*, and is closed soon.
+//! twice as many as its own address. Before its TLS handshake, it replaces only an unidentified one in that way. If
+//! none can be replaced, the new connection is *surplus*, and is closed soon.
 //! Until then it may ask for status, health and metrics; its other requests are refused as overloaded. So probes and
 //! operators are answered under any load.
 //!
@@ -31,7 +32,7 @@ use iosdb_core::{
     message::{Refusals, Utilization},
 };
 use iosdb_gateway::{Gateway, Limits, Scope};
-use iosdb_net::{LogLimiter, Slab};
+use iosdb_net::{LogLimiter, Pipe, Slab};
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
@@ -230,10 +231,12 @@ impl Table {
         if self.has_room() && self.is_below_share(scope) {
             return None;
         }
-        self.pick_to_evict(now, scope, gateway).or_else(|| self.pick_from_flood(new)).or_else(|| {
-            let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
-            Some((*oldest, "it is the oldest connection above the limit"))
-        })
+        self.pick_to_evict(now, scope, gateway).or_else(|| self.pick_from_flood(&new.pipe, new.address, scope)).or_else(
+            || {
+                let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
+                Some((*oldest, "it is the oldest connection above the limit"))
+            },
+        )
     }
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
@@ -251,12 +254,12 @@ impl Table {
     }
 
     /// Picks the least active connection of the address with the most, so that one host cannot lock out all others.
-    fn pick_from_flood(&self, new: &Accepted) -> Option<(ConnectionId, Reason)> {
-        let own = self.by_address.of(tenant_of(new.address));
-        let (flood, _) =
-            self.by_address.largest().filter(|(_, most)| new.scope == Scope::Full && *most > 2 * (own + 1))?;
+    fn pick_from_flood(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
+        let own = self.by_address.of(tenant_of(address));
+        let (flood, _) = self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (own + 1))?;
         let of_flood = self.iter().filter(|(_, it)| !it.is_surplus && tenant_of(it.address) == flood);
-        let (id, _) = of_flood.min_by_key(|(_, connection)| connection.active_at)?;
+        let replaceable = of_flood.filter(|(_, it)| !new.is_handshaking() || !it.is_identified());
+        let (id, _) = replaceable.min_by_key(|(_, connection)| connection.active_at)?;
         self.evictions.inc();
         Some((id, "its address had the most connections when the connection limit was reached"))
     }
@@ -319,7 +322,7 @@ impl Table {
         self.connections.insert(connection);
     }
 
-    /// Returns an idle connection to close, so that [`Table::promote`] succeeds for `id`.
+    /// Returns a connection to close, so that [`Table::promote`] succeeds for `id`.
     pub(super) fn make_room_to_promote(
         &mut self,
         now: Time,
@@ -329,7 +332,10 @@ impl Table {
         let surplus = self
             .get(id)
             .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
-        self.pick_to_evict(now, surplus.listener_scope, gateway)
+        self.pick_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
+            let surplus = self.get(id).filter(|it| !self.has_room() && !it.pipe.is_handshaking())?;
+            self.pick_from_flood(&surplus.pipe, surplus.address, surplus.listener_scope)
+        })
     }
 
     /// Makes a surplus connection an ordinary one if there is room now. Returns whether it was promoted.

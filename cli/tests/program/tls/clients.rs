@@ -1,6 +1,8 @@
 //! TLS at the addresses for clients: who is served, for how long, and what the others are told.
 
-use super::{Protocol, assert_ends, frame, is_served_in_plain, mint, relay, run, secure, served, start_secure};
+use super::{
+    Protocol, assert_ends, frame, is_served_in_plain, mint, relay, run, secure, served, served_on, start_secure,
+};
 use crate::fixture::{
     Cluster,
     certificates::write_certificates,
@@ -10,9 +12,10 @@ use crate::fixture::{
 };
 use iosdb_core::message::{Body, ClientRequest};
 use rcgen::date_time_ymd;
+use rustix::net;
 use std::{
-    io::{Read, Write},
-    net::{SocketAddr, TcpListener},
+    io::{ErrorKind, Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
     time::{Duration, SystemTime},
 };
 
@@ -158,4 +161,28 @@ fn a_member_listens_beyond_loopback_only_with_tls_or_if_told_so() {
         start(&mut cluster, "IOS_TLS_CLIENTS=prefer IOS_TLS_PEERS=prefer");
         assert_eq!(cluster.wait(0), Some(2), "{variable}: `prefer` still serves anyone");
     }
+}
+
+#[test]
+fn a_new_connection_replaces_one_of_a_user_only_after_its_handshake() {
+    let cluster = start_secure(1, "[node]\nclients_max = 8\n");
+    let address = cluster.client_address(0);
+    let users: Vec<_> = (0..8).map(|_| served(&cluster, address, &native(), Some("users/root")).unwrap()).collect();
+    let is_closed = |mut socket: &TcpStream| {
+        socket.set_nonblocking(true).unwrap();
+        !std::io::copy(&mut socket, &mut std::io::sink()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    };
+    let closed = || users.iter().filter(|user| is_closed(&user.sock)).count();
+    let from_other_host = || {
+        let socket = net::socket(net::AddressFamily::INET, net::SocketType::STREAM, None).unwrap();
+        net::bind(&socket, &SocketAddr::from(([127, 0, 0, 9], 0))).unwrap();
+        net::connect(&socket, &address).unwrap();
+        TcpStream::from(socket)
+    };
+    let mut stranger = from_other_host();
+    stranger.write_all(b"this is no TLS").unwrap();
+    assert_ends(stranger, "a connection without TLS");
+    assert_eq!(closed(), 0);
+    let _user = served_on(&cluster, from_other_host(), &native(), Some("users/root")).unwrap();
+    eventually("the other host gets a place", || closed() > 0);
 }

@@ -102,11 +102,16 @@ type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 /// Sends the first message of a protocol over TLS. Returns the connection if the member responds. `files` is the path
 /// of a certificate and its key in the directory `tls`, without the extension.
 fn served(cluster: &Cluster, address: SocketAddr, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
+    served_on(cluster, connect(address), protocol, files)
+}
+
+fn served_on(cluster: &Cluster, socket: TcpStream, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
+    let address = socket.peer_addr().unwrap();
     let path = |name: String| cluster.root.path().join("tls").join(name);
     let ca = path(format!("trust/{}.crt", if protocol.0 == "ios-peer" { "peer-ca" } else { "ca" }));
     let own = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
     let config = client_config(&ca, own.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
-    let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), connect(address));
+    let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
     let answer = stream.write_all(&protocol.1).and_then(|()| stream.read_exact(&mut [0]));
     assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "neither served nor closed");
     answer.ok().map(|()| stream)
