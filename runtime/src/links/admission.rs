@@ -5,8 +5,9 @@
 //! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
 //! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. The new members
 //!   may need the log of a removed one, and a removed member stops only if it learns of its removal.
-//! - The host in this member's own file, while this member catches up as a learner or a change is not complete here. It
-//!   may know the other members only from its file then. Afterwards the file may still list a removed member.
+//! - The host in this member's own file, while this member catches up as a learner, or completes the change during
+//!   which it has started. It may know the other members only from its file then. Afterwards the file may still list a
+//!   removed member.
 //! - A host that an operator has admitted for that id.
 
 use iosdb_core::{NodeId, Span, Time};
@@ -26,6 +27,8 @@ pub(super) struct Admission {
     /// When `former` is cleared. `None` until the change is complete.
     farewell_ends: Option<Time>,
     is_changing: bool,
+    /// Whether this member has seen a complete configuration since its start. From then on, `former` misses no member.
+    has_settled: bool,
     pub(super) is_catching_up: bool,
 }
 
@@ -33,7 +36,15 @@ impl Admission {
     /// Admits no member until [`Admission::set_members`].
     pub(super) fn new(in_file: BTreeMap<NodeId, String>) -> Self {
         let (members, former) = Default::default();
-        Self { in_file, members, former, farewell_ends: None, is_changing: false, is_catching_up: false }
+        Self {
+            in_file,
+            members,
+            former,
+            farewell_ends: None,
+            is_changing: false,
+            has_settled: false,
+            is_catching_up: false,
+        }
     }
 
     /// Sets the members of this epoch. For a member without an address, the file counts.
@@ -50,6 +61,7 @@ impl Admission {
     /// Records whether the latest change of members is still incomplete here.
     pub(super) fn set_changing(&mut self, now: Time, is_changing: bool) {
         self.is_changing = is_changing;
+        self.has_settled |= !is_changing && !self.is_catching_up;
         if !is_changing && *self.farewell_ends.get_or_insert(now + FAREWELL) <= now {
             self.former.clear();
         }
@@ -63,7 +75,7 @@ impl Admission {
         is_valid_for: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
-        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing || self.is_catching_up);
+        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
         let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
         let admitted = admitted.iter().filter(|(id, _)| *id == peer).map(|(_, host)| host.as_str());
         if hosts.chain(admitted).any(is_valid_for) {
@@ -109,11 +121,13 @@ mod tests {
     }
 
     #[test]
-    fn the_file_counts_while_a_learner_catches_up_and_during_a_change() {
+    fn the_file_counts_while_a_learner_catches_up_and_during_the_change_at_the_start() {
         let mut admission = voter();
         admission.set_changing(Time(1), true);
         assert!(admits(&admission, 2, "c"));
         admission.set_changing(Time(1), false);
+        assert!(!admits(&admission, 2, "c"));
+        admission.set_changing(Time(1), true);
         assert!(!admits(&admission, 2, "c"));
         admission.is_catching_up = true;
         assert!(admits(&admission, 2, "c") && !admits(&admission, 2, "b"));
