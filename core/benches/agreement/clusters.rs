@@ -163,7 +163,7 @@ impl ReplicaCluster {
                     };
                     member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
-                member.turn(now, |replica, turn| replica.end_turn(turn, None, &|_, _| false, &|_| Span::ZERO));
+                member.turn(now, |replica, turn| replica.end_turn(turn, None, &|_, _| false, &|_, _| Span::ZERO));
             }
             self.deliver_all();
         }

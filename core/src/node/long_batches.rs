@@ -4,7 +4,6 @@
 
 use super::Node;
 use crate::{
-    batch::Command,
     ids::Index,
     service::Service,
     time::{Span, Time},
@@ -38,7 +37,7 @@ impl<S: Service> Node<S> {
         let count = batches.pending.len();
         for index in (batches.estimated.max(self.applied).next().0..=log.last().0).map(Index) {
             let Some((_, batch)) = &log.at(index).accepted else { continue };
-            let requests = &mut batch.commands().filter_map(Command::payload);
+            let requests = &mut batch.commands_with_callers().filter_map(|(caller, it)| Some((caller, it.payload()?)));
             let time = batch.stamp().map(|stamp| self.machine.service().execution_time(stamp.time, requests));
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }

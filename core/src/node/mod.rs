@@ -27,6 +27,7 @@ use crate::{
     audit::{self, AuditResult},
     backup::Origin,
     batch::Batch,
+    caller::CallerRef,
     configuration::Configuration,
     histogram::Latencies,
     history::{ConfigurationHistory, EpochConfiguration},
@@ -566,7 +567,9 @@ impl<S: Service> Node<S> {
         if self.participates() {
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
-            let time = |payload: &[u8]| machine.service().execution_time(Time::ZERO, &mut [payload].into_iter());
+            let time = |caller: CallerRef<'_>, payload: &[u8]| {
+                machine.service().execution_time(Time::ZERO, &mut [(caller, payload)].into_iter())
+            };
             replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed, &time);
         }
         self.journal.flush(self.now, out);

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
-    caller::Caller,
+    caller::{Caller, CallerRef},
     fair::{FairQueue, Tenant, has_room},
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
@@ -61,7 +61,7 @@ const COSTLY_BATCH_TIME: Span = Span::millis(10);
 const BYTE_TIME: Span = Span::nanos(16);
 
 /// Estimates how long the payload of a write takes to execute. It is zero for one that touches few keys.
-pub type ExecutionTime<'a> = &'a dyn Fn(&[u8]) -> Span;
+pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Span;
 
 /// The recipient of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -518,7 +518,7 @@ impl Backlog {
             let Some(queued) = next else { break };
             bytes += queued.request.size();
             if let Command::Request { payload, .. } = &queued.request.command
-                && let time @ Span(1..) = execution_time(payload)
+                && let time @ Span(1..) = execution_time(queued.request.caller.borrowed(), payload)
             {
                 self.ordinary.charge(queued.request.caller.borrowed().tenant(), (time.0 / BYTE_TIME.0) as usize);
                 batch_time = batch_time + time;

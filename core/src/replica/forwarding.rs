@@ -275,7 +275,7 @@ impl Replica {
         if is_urgent {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_| Span::ZERO, take);
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
         }
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });

@@ -197,7 +197,7 @@ count_methods! {
 
         /// An upper bound on the time to execute a batch with this log time and these requests, or zero if that is
         /// short. A member sends nothing while it executes, so members do not count this time as a failure.
-        fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
+        fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
             Span::ZERO
         }
 

@@ -84,7 +84,7 @@ impl Fixture {
     fn send(&mut self, millis: u64, number: u64) -> usize {
         let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
         self.run(millis, |backlog, turn, options| {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_| Span::ZERO, |_| count += 1);
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, |_| count += 1);
         });
         count
     }
@@ -233,7 +233,7 @@ fn a_flood_neither_refuses_nor_delays_another_user() {
     let mut taken = Vec::new();
     test.run(5000, |backlog, turn, options| {
         let take = |queued: Queued| taken.extend(queued.request.waiter.write());
-        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_| Span::ZERO, take);
+        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_, _| Span::ZERO, take);
     });
     assert_eq!(taken, [1, 2, 3, 4, 2000].map(key));
 }
@@ -256,7 +256,7 @@ fn only_the_writes_of_a_second_user_shorten_the_send_window() {
 fn a_costly_command_ends_its_batch_and_the_turn_of_its_tenant() {
     let of_ada = Request { caller: Caller::ANONYMOUS.with_user("ada").unwrap(), ..write(99, REQUEST_OVERHEAD) };
     let mut test = Fixture::new((1..=50).map(|sequence| write(sequence, 60)).chain([of_ada]));
-    let time = |payload: &[u8]| if payload.is_empty() { Span::ZERO } else { COSTLY_BATCH_TIME };
+    let time = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Span::ZERO } else { COSTLY_BATCH_TIME };
     for (number, expected) in [(1, vec![key(1)]), (2, vec![key(99), key(2)])] {
         let mut taken = Vec::new();
         test.run(0, |backlog, turn, options| {

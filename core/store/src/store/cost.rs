@@ -2,7 +2,7 @@
 
 use super::Store;
 use crate::{Keys, List, Operation, Order};
-use iosdb_core::{Span, Time};
+use iosdb_core::{CallerRef, Span, Time, rights::Action};
 
 /// The time for one key, with a reserve for slow machines, and for members that execute one after the other.
 const DELETION_TIME: Span = Span(8_000);
@@ -22,7 +22,15 @@ impl Store {
     }
 
     /// An upper bound for a request. It counts both branches of a transaction, and no single keys.
-    pub(super) fn request_time(&self, request: &[u8]) -> Span {
+    pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
+        // The estimate visits keys. For a forbidden request, its duration would reveal how many there are.
+        let is_short = |operation| matches!(operation, Some(Operation::Put(_)));
+        if self.users.status.is_enabled
+            && (List::new(request).into_iter().all(is_short)
+                || self.check_rights(caller, Action::Request(request)).is_err())
+        {
+            return Span::ZERO;
+        }
         let budget = &mut Budget { keys_left: self.work_limits.request_keys, large_visits: self.large_visits() };
         self.operations_time(List::new(request), budget)
     }

@@ -325,8 +325,8 @@ impl Service for Store {
         self.entries.prefetch(requests.filter_map(first_key), |entry| self.history.prefetch(entry.change));
     }
 
-    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
-        let times = requests.map(|request| self.request_time(request).0);
+    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+        let times = requests.map(|(caller, request)| self.request_time(caller, request).0);
         Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 

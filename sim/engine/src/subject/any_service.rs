@@ -171,7 +171,11 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.oldest())
         }
 
-        fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> iosdb_core::Span {
+        fn execution_time(
+            &self,
+            log_time: Time,
+            requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>,
+        ) -> iosdb_core::Span {
             delegate!(self, service => service.execution_time(log_time, requests))
         }
 

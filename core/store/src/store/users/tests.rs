@@ -467,8 +467,10 @@ fn the_estimate_of_a_request_visits_no_more_keys_than_its_execution_may() {
     (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
     it.store.work_limits.request_keys = 100;
     let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
-    let time = |count| it.store.request_time(&encode_list(&[Operation::AllowLarge, delete_all].repeat(count)));
-    assert_eq!(time(1000), time(5));
+    let request = encode_list(&[Operation::AllowLarge, delete_all]);
+    let time = |name, count| it.store.request_time(user(name).borrowed(), &request.repeat(count));
+    assert_eq!(time("root", 1000), time("root", 5));
+    assert_eq!(["root", "ada"].map(|name| time(name, 1) == Span::ZERO), [false, true]);
 }
 
 #[test]
