@@ -4,7 +4,7 @@ use crate::{
     browsers::AllowedHosts,
     exchange::MONITORING_BODY_MAX,
     http1::Http1Connection,
-    http2::Http2Connection,
+    http2::{Http2Connection, MONITORING_STREAMS_MAX, STREAMS_MAX},
     limits::Limits,
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
@@ -116,9 +116,12 @@ impl Connection {
         }
         // In JSON, a message is at least a third larger.
         let message_max = self.message_bytes_max;
-        let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { message_max / 2 * 3 };
+        let (body_max, streams_max) = match self.scope {
+            Scope::Monitoring => (MONITORING_BODY_MAX, MONITORING_STREAMS_MAX),
+            Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
+        };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max, message_max))
+            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max, message_max, streams_max))
         } else {
             Box::new(Http1Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
         };

@@ -38,7 +38,9 @@ use std::{
 };
 
 /// Maximum number of concurrent streams on one connection: as many as a member has calls. Clients queue further calls.
-const STREAMS_MAX: u32 = 1 << 16;
+pub(crate) const STREAMS_MAX: u32 = 1 << 16;
+/// The same at the monitoring address, which strangers may reach. Each received frame polls all streams.
+pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 /// Maximum number of streams that a client resets before they are accepted. More are an attack (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 2048;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
@@ -82,10 +84,16 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http2Connection {
-    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize, message_max: usize) -> Self {
+    pub fn new(
+        opened_at: Time,
+        allowed_hosts: Rc<AllowedHosts>,
+        body_max: usize,
+        message_max: usize,
+        streams_max: u32,
+    ) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
-            .max_concurrent_streams(STREAMS_MAX)
+            .max_concurrent_streams(streams_max)
             .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
             .reset_stream_duration(RESET_STREAM_DURATION)
             .max_header_list_size(HEADER_BYTES_MAX)

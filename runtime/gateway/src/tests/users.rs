@@ -113,3 +113,13 @@ fn idle_calls_of_a_stranger_are_bounded_and_keep_no_user_out() {
         }
     }
 }
+
+#[test]
+fn the_monitoring_address_allows_few_streams() {
+    let world = &mut world();
+    world.gateway.set_scope(CONNECTION, Scope::Monitoring);
+    world.gateway.receive(CONNECTION, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+    world.gateway.turn(world.now, world.member());
+    let max_concurrent_streams = [0, 3, 0, 0, 0, 32];
+    assert!(world.gateway.take_output(CONNECTION).windows(6).any(|setting| setting == max_concurrent_streams));
+}
