@@ -61,7 +61,7 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
 /// Reports the current leader, and then every change of the leader or its value. Changes in quick succession may be
 /// reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
-    let request: LeaderRequest = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
+    let request: LeaderRequest = decode(call.request().await?)?;
     let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::etcd_compatible(&request.name)), None);
     loop {
         if let Some(leader) = next_leader(call, &mut observer).await?

@@ -62,7 +62,7 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
-    let request: HealthCheckRequest = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
+    let request: HealthCheckRequest = decode(call.request().await?)?;
     let mut last_status = None;
     loop {
         let response = status(call, &request.service).await;

@@ -202,6 +202,7 @@ impl WatchStream<'_> {
             progress_target: None,
             is_notification_due: false,
         };
+        self.call.charge_memory(watch.memory());
         self.watches.insert(id, watch);
         self.starts.insert((start, id));
         self.open(id);
@@ -250,6 +251,7 @@ impl WatchStream<'_> {
 
     fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
+        self.call.release_memory(watch.memory());
         self.starts.remove(&(watch.start_revision, id));
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
@@ -435,6 +437,11 @@ impl WatchStream<'_> {
 }
 
 impl StreamWatch {
+    /// The member counts a watch too, but not while it refuses it.
+    fn memory(&self) -> usize {
+        size_of::<Self>() + self.payload.len()
+    }
+
     fn starts_in_future(&self, revision: Revision) -> bool {
         self.start_revision > revision.next()
     }

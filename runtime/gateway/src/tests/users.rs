@@ -3,7 +3,10 @@
 use super::{CONNECTION, World, limits::put};
 use crate::{
     Gateway, Limit, Limits, Retention, Scope, error,
-    messages::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
+    messages::{
+        etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
+        v3electionpb::LeaderRequest,
+    },
 };
 use iosdb_core::{
     Caller, Principal, Span, USERS_LEVEL,
@@ -11,6 +14,7 @@ use iosdb_core::{
     service::{Access, Service},
 };
 use iosdb_store::{Operation, auth::AuthRequest};
+use prost::Message;
 use sha2::{Digest, Sha256};
 
 /// A world with authentication, in which root has the token `secret`. The client has a certificate for `ada`.
@@ -122,4 +126,22 @@ fn the_monitoring_address_allows_few_streams() {
     world.gateway.turn(world.now, world.member());
     let max_concurrent_streams = [0, 3, 0, 0, 0, 32];
     assert!(world.gateway.take_output(CONNECTION).windows(6).any(|setting| setting == max_concurrent_streams));
+}
+
+#[test]
+fn the_request_of_an_open_stream_counts_as_memory() {
+    let name = LeaderRequest { name: vec![b'n'; 100_000].into() }.encode_to_vec();
+    // All three have their name or key in the first field, a watch one level down.
+    let nested = LeaderRequest { name: name.clone().into() }.encode_to_vec();
+    for (path, request) in [
+        ("/grpc.health.v1.Health/Watch", &name),
+        ("/v3electionpb.Election/Observe", &name),
+        ("/etcdserverpb.Watch/Watch", &nested),
+    ] {
+        let world = &mut World::new();
+        let mut call = world.open(path, &[]);
+        call.send_encoded(request);
+        world.run();
+        assert!(world.gateway.memory() >= 100_000, "{path}");
+    }
 }
