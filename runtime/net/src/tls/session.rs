@@ -11,10 +11,13 @@ use rustls::{
     server::danger::ClientCertVerifier,
 };
 use std::{
-    io::{BufRead, Write},
+    io::{BufRead, IoSlice, Write},
     sync::{Arc, Weak},
     time::Duration,
 };
+
+/// The plaintext of a full TLS record.
+const RECORD_BYTES: usize = 16 << 10;
 
 /// One side of a TLS connection, for [`Pipe::with_tls`](crate::Pipe::with_tls).
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub struct Session {
     side: Side,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
+    /// Bytes of plaintext that are encrypted, and wait inside `connection`.
+    encrypted_bytes: usize,
     /// The other side has sent something, so it is not just a probe of whether the port is open.
     has_received_data: bool,
     /// The handshake failure was already reported. Data may still arrive and fail again, which must not be reported.
@@ -51,6 +56,7 @@ impl Session {
             connection,
             side,
             unsent: Vec::new(),
+            encrypted_bytes: 0,
             has_received_data: false,
             is_failure_reported: false,
             failure: None,
@@ -154,23 +160,30 @@ impl Session {
 
     /// Queues plaintext for [`Session::take_output`].
     pub fn send(&mut self, plain: &[u8]) {
-        self.unsent.extend_from_slice(plain);
+        if self.unsent.len() + plain.len() < RECORD_BYTES {
+            self.unsent.extend_from_slice(plain);
+        } else {
+            self.encrypt(plain);
+        }
     }
 
     /// Bytes of queued plaintext.
     pub(crate) fn unsent(&self) -> usize {
-        self.unsent.len()
+        self.unsent.len() + self.encrypted_bytes
     }
 
     /// Tells the other side that no data follows the queued plaintext.
     pub(crate) fn close(&mut self) {
-        self.encrypt();
+        self.encrypt(&[]);
         self.connection.send_close_notify();
     }
 
     /// Encrypted bytes for the socket.
     pub fn take_output(&mut self) -> Vec<u8> {
-        self.encrypt();
+        self.encrypt(&[]);
+        // An idle connection keeps no buffer.
+        self.unsent.shrink_to_fit();
+        self.encrypted_bytes = 0;
         let mut output = Vec::new();
         while self.connection.wants_write() {
             self.connection.write_tls(&mut output).expect("writing to a vector cannot fail");
@@ -178,12 +191,17 @@ impl Session {
         output
     }
 
-    /// Encrypts the queued plaintext. During the handshake the plaintext stays in `unsent`, so that it still counts as
-    /// queued.
-    fn encrypt(&mut self) {
-        if !self.connection.is_handshaking() {
-            let plain = std::mem::take(&mut self.unsent);
-            self.connection.writer().write_all(&plain).expect("the buffer of `rustls` has no limit");
+    /// Encrypts the queued plaintext, and then `more`. During the handshake both stay in `unsent`, so that they still
+    /// count as queued.
+    fn encrypt(&mut self, more: &[u8]) {
+        let length = self.unsent.len() + more.len();
+        if self.connection.is_handshaking() {
+            self.unsent.extend_from_slice(more);
+        } else if length > 0 {
+            let written = self.connection.writer().write_vectored(&[IoSlice::new(&self.unsent), IoSlice::new(more)]);
+            assert!(written.is_ok_and(|written| written == length), "the buffer of `rustls` has no limit");
+            self.encrypted_bytes += length;
+            self.unsent.clear();
         }
     }
 }
