@@ -156,7 +156,7 @@ impl<S: Service> Node<S> {
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
-            // The gateway passes on a certificate with any name. Its user may be new, or deleted.
+            // The gateway does not look up the certificate of an HTTP request without a body.
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {

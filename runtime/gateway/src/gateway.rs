@@ -451,14 +451,18 @@ impl Gateway {
     /// Passes a request to the driver, after its credentials have become its caller.
     fn accept_request(&mut self, connection: ConnectionId, request: HttpRequest) {
         let is_checked = request.scope != Scope::Monitoring && self.is_auth_enabled();
-        let Some(header) = credentials_of(request.request.headers()).filter(|_| is_checked) else {
+        let (header, bytes) = (credentials_of(request.request.headers()), request.request.body().len());
+        if !is_checked || header.is_none() && bytes == 0 {
             return self.requests.push(request);
-        };
-        let (client, bytes) =
-            ((request.caller.clone(), self.is_confidential(connection)), request.request.body().len());
+        }
+        let caller = request.caller.clone();
+        let client = (caller.clone(), self.is_confidential(connection));
         self.identify(Unidentified::Request(Box::new(request)), client, async move |call| {
             call.hold(bytes)?;
-            call.identify(&header).await
+            match header {
+                Some(header) => call.identify(&header).await,
+                None => call.check_certified_user().await.map(|()| caller),
+            }
         });
     }
 

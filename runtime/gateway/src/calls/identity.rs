@@ -14,7 +14,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use iosdb_core::{
-    Caller, Credentials, Index, Span, Time,
+    Caller, Credentials, Index, Principal, Span, Time,
     client::ExecutionMode,
     fair::Tenant,
     message::ReadMode,
@@ -77,10 +77,23 @@ impl Call {
         match need {
             _ if !self.auth_status().is_enabled => Ok(()),
             Need::Nothing => Ok(()),
-            Need::Store if self.caller.borrowed().user().is_some() => Ok(()),
+            Need::Store if self.caller.borrowed().user().is_some() => self.check_certified_user().await,
             Need::Store => self.authorize(AuthRequest::Check(Right::User).to_bytes()).await,
             Need::Right(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
         }
+    }
+
+    /// Checks that the name in a certificate is a user. A follower would otherwise forward its writes into the log.
+    pub async fn check_certified_user(&self) -> Result<(), Error> {
+        let Principal::Certified(name) = self.caller.borrowed().principal() else { return Ok(()) };
+        let revision = self.auth_status().revision;
+        if self.shared.borrow().certified_users.get(name) != Some(&revision) {
+            self.authorize(AuthRequest::Check(Right::User).to_bytes()).await?;
+            let users = &mut self.shared.borrow_mut().certified_users;
+            users.retain(|_, checked_at| *checked_at >= revision);
+            users.insert(name.into(), revision);
+        }
+        Ok(())
     }
 
     /// A call starts in the share of its connection, because its token is not verified yet.

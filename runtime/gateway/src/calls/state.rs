@@ -68,6 +68,8 @@ pub(super) struct Shared {
     pub events: SharedEvents,
     pub passwords: Passwords,
     pub tokens: BTreeMap<TokenHash, CachedToken>,
+    /// The names in certificates that were users, with the revision of users and roles at that time.
+    pub certified_users: BTreeMap<String, u64>,
 }
 
 impl Shared {
@@ -91,6 +93,7 @@ impl Shared {
             events: SharedEvents::default(),
             passwords: Passwords::default(),
             tokens: BTreeMap::new(),
+            certified_users: BTreeMap::new(),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::{
 use iosdb_core::{
     Caller, Principal, Span, USERS_LEVEL,
     message::{Body, ReadMode},
+    rights::Right,
     service::{Access, Service},
 };
 use iosdb_store::{Operation, auth::AuthRequest};
@@ -144,4 +145,20 @@ fn the_request_of_an_open_stream_counts_as_memory() {
         world.run();
         assert!(world.gateway.memory() >= 100_000, "{path}");
     }
+}
+
+/// The users for whom the gateway has asked whether they exist.
+fn checked_users(world: &World) -> Vec<&str> {
+    let check = Body::Read { mode: ReadMode::Stale, payload: AuthRequest::Check(Right::User).to_bytes() };
+    world.requests.iter().filter(|(_, it)| it.body == check).filter_map(|(_, it)| it.caller.borrowed().user()).collect()
+}
+
+#[test]
+fn the_user_of_a_certificate_is_looked_up_once_for_each_change_of_users() {
+    let world = &mut world();
+    for name in ["one", "two"] {
+        (0..3).for_each(|_| _ = world.put("k", "v"));
+        world.execute(Access::Write, &AuthRequest::AddRole { name }.to_bytes()).unwrap();
+    }
+    assert_eq!(checked_users(world), ["ada"; 2]);
 }
