@@ -203,5 +203,7 @@ fn a_client_waits_for_its_rate_limit_and_names_it_at_its_timeout() {
     let start = std::time::Instant::now();
     assert_eq!([put("15s").0, put("15s").0, put("15s").0], [0; 3]);
     assert!(start.elapsed() >= Duration::from_secs(2));
+    (0..3).for_each(|_| _ = token(cluster.etcd_address(0), "ada"));
+    assert!(start.elapsed() >= Duration::from_secs(5));
     eventually("a refusal names the limit", || put("400ms").1.contains("limit of 1 requests a second"));
 }

@@ -185,12 +185,15 @@ impl Call {
             }
         }
         let version = self.verify(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
+        let caller = self.caller_as(Some((&credentials.user, version)));
+        // This read counts against the rate limit of the user, unlike the write of the member.
+        let counted = self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
+        counted.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
         let request =
             AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
         match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
             AuthReply::Issued(Index(index)) => {
-                let caller = self.caller_as(Some((&credentials.user, version)));
                 tracing::info!(target: "audit", %caller, "logged in");
                 Ok(format!("{secret}.{index}"))
             }
@@ -259,7 +262,11 @@ impl Call {
 
     /// This call, for requests that the member makes itself.
     fn as_member(&self) -> Call {
-        Call { caller: self.caller.as_member(), inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
+        self.with_caller(self.caller.as_member())
+    }
+
+    fn with_caller(&self, caller: Caller) -> Call {
+        Call { caller, inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
     }
 }
 
