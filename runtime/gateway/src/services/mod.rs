@@ -56,7 +56,7 @@ methods! {
     "/etcdserverpb.KV/RangeStream": STORE => long_unary(kv::range_stream),
     "/etcdserverpb.KV/Put": STORE => long_unary(kv::put),
     "/etcdserverpb.KV/DeleteRange": STORE => long_unary(kv::delete),
-    "/etcdserverpb.KV/Txn": STORE => long_unary(kv::transaction),
+    "/etcdserverpb.KV/Txn": STORE => transaction(kv::transaction),
     "/etcdserverpb.KV/Compact": ROOT => unary(kv::compact),
     "/etcdserverpb.Watch/Watch": STORE => stream(watches::watch),
     "/etcdserverpb.Lease/LeaseGrant": STORE => unary(leases::grant),
@@ -122,6 +122,16 @@ async fn long_unary<Q: Message + Default>(
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
 ) -> Result<(), Error> {
     serve(&call, decode(call.request().await?)?).await
+}
+
+/// Like [`long_unary`], but first counts the operations. Each may have two bytes, and takes over a hundred in memory.
+async fn transaction<Q: Message + Default>(
+    call: Call,
+    serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let request = call.request().await?;
+    transactions::check_encoded(&request)?;
+    serve(&call, decode(request)?).await
 }
 
 /// Serves a method that sends or receives many messages.

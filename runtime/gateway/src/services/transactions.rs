@@ -21,7 +21,40 @@ use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::collections::{BTreeSet, VecDeque};
+
+/// The most compares and operations of a transaction, at all depths together.
+const PARTS_MAX: usize = 1 << 16;
+
+/// Refuses an encoded transaction with more than [`PARTS_MAX`] parts.
+pub(super) fn check_encoded(request: &[u8]) -> Result<(), Error> {
+    const COMPARE: u32 = 1;
+    const NESTED: u32 = 4;
+    let (mut transactions, mut parts) = (Vec::from_iter((request.len() > 2 * PARTS_MAX).then_some(request)), 0);
+    while let Some(transaction) = transactions.pop() {
+        for (tag, part) in nested_messages(transaction) {
+            let nested = nested_messages(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
+            transactions.extend(nested.map(|(_, transaction)| transaction));
+            parts += 1;
+        }
+    }
+    if parts > PARTS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(()) }
+}
+
+/// The length-delimited fields of a message with their tags, up to the first malformed field.
+fn nested_messages(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        loop {
+            let (tag, wire_type) = decode_key(&mut message).ok()?;
+            if wire_type == WireType::LengthDelimited {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                return Some((tag, message.split_off(..length)?));
+            }
+            skip_field(wire_type, tag, &mut message, DecodeContext::default()).ok()?;
+        }
+    })
+}
 
 // ---- Checks.
 

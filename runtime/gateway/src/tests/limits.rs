@@ -187,3 +187,17 @@ fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     modest.send(&PutRequest { key: bytes("c"), ..Default::default() });
     assert!(modest.next::<PutResponse>(&mut world).is_some());
 }
+
+#[test]
+fn the_parts_of_a_transaction_are_counted_before_it_is_decoded() {
+    let inner = TxnRequest { failure: vec![RequestOp::default(); 70_000], ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestTxn(inner)) }];
+    let mut request = prost::Message::encode_to_vec(&TxnRequest { success, ..Default::default() });
+    // The decoder would fail at this byte.
+    request.push(0xff);
+    let mut world = World::new();
+    let mut call = world.open("/etcdserverpb.KV/Txn", &[]);
+    call.send_encoded(&request);
+    assert_eq!(call.next::<TxnResponse>(&mut world), None);
+    assert!(call.failure().unwrap().1.contains("too many operations"));
+}
