@@ -254,6 +254,9 @@ impl Session<'_> {
     fn user(&mut self, command: &UserCommand) -> Result<Printed, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
+                if prefix.is_some() {
+                    self.check_role_is_free(name)?;
+                }
                 let hash = if *no_password { None } else { Some(new_hash(name)?) };
                 let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
                 self.equip(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
@@ -283,6 +286,15 @@ impl Session<'_> {
             UserCommand::Limit(arguments) => self.set_limits(Subject::User, arguments),
             UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
         }
+    }
+
+    /// The role of a deleted user stays, and a new user with the same name must not inherit its rights.
+    fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
+        if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
+            let why = format!("not done: --prefix adds the role {name}, which exists; see `ios role delete --help`");
+            return Err(CommandError::new(Exit::NotDone, why));
+        }
+        Ok(())
     }
 
     /// Gives a new user its roles.

@@ -207,3 +207,13 @@ fn a_client_waits_for_its_rate_limit_and_names_it_at_its_timeout() {
     assert!(start.elapsed() >= Duration::from_secs(5));
     eventually("a refusal names the limit", || put("400ms").1.contains("limit of 1 requests a second"));
 }
+
+#[test]
+fn a_user_is_not_added_if_the_role_for_his_prefix_exists() {
+    let (cluster, _) = protected(1);
+    as_root(&cluster, &["role", "add", "ada"]);
+    let add = ["user", "add", "ada", "--prefix", "ada/", "--no-password"];
+    assert!(code_and_text(&mut command_of(&cluster, "root", &add)).1.contains("ios role delete"));
+    as_root(&cluster, &["role", "delete", "ada"]);
+    as_root(&cluster, &add);
+}
