@@ -111,13 +111,15 @@ impl TokenBuckets {
 }
 
 /// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant
-/// keep their order.
+/// keep their order. A tenant that has just been served alone has had its turn, so a second one goes first.
 ///
 /// `turns` has the tenant of each lane once, and the first of them has credit. No lane is empty.
 #[derive(Clone, Debug)]
 pub struct FairQueue<T> {
     lanes: BTreeMap<Tenant, Lane<T>>,
     turns: VecDeque<Tenant>,
+    /// The item that left last had others of its tenant behind it, and no new lane has gone first since.
+    may_overtake: bool,
     len: usize,
     bytes: usize,
     /// Empty. It is kept to reuse its memory for the next lane.
@@ -134,7 +136,14 @@ struct Lane<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { lanes: BTreeMap::new(), turns: VecDeque::new(), len: 0, bytes: 0, spare: VecDeque::new() }
+        Self {
+            lanes: BTreeMap::new(),
+            turns: VecDeque::new(),
+            may_overtake: false,
+            len: 0,
+            bytes: 0,
+            spare: VecDeque::new(),
+        }
     }
 }
 
@@ -208,7 +217,11 @@ impl<T> FairQueue<T> {
     #[inline]
     fn grow(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
         let lane = self.lanes.entry(tenant).or_insert_with(|| {
-            self.turns.push_back(tenant);
+            if core::mem::take(&mut self.may_overtake) && self.turns.len() == 1 {
+                self.turns.push_front(tenant);
+            } else {
+                self.turns.push_back(tenant);
+            }
             Lane { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
         });
         (self.len, self.bytes, lane.bytes) = (self.len + 1, self.bytes + bytes, lane.bytes + bytes);
@@ -226,6 +239,7 @@ impl<T> FairQueue<T> {
         let (bytes, item) = lane.items.pop_front_if(|(_, item)| predicate(item))?;
         (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
         lane.credit -= bytes.cast_signed();
+        self.may_overtake = !lane.items.is_empty();
         if lane.items.is_empty() {
             self.spare = core::mem::take(&mut lane.items);
             self.lanes.remove(&tenant);
@@ -302,6 +316,17 @@ mod tests {
         queue.retain(|(tenant, _)| *tenant == FLOOD);
         queue.audit(|_| 1 << 16).unwrap();
         assert_eq!((queue.len(), queue.pop_front()), (90, Some((FLOOD, 10))));
+    }
+
+    #[test]
+    fn a_new_tenant_overtakes_a_flood_and_does_not_starve_it() {
+        let mut queue = FairQueue::default();
+        (0..9).for_each(|_| queue.push_back(FLOOD, 1 << 20, FLOOD));
+        queue.pop_front();
+        for expected in [OTHER, FLOOD] {
+            queue.push_back(OTHER, 100, OTHER);
+            assert_eq!(queue.pop_front(), Some(expected));
+        }
     }
 
     #[test]
