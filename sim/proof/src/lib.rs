@@ -1,0 +1,10 @@
+//! A model of the protocol in first-order logic, and its proof. `docs/proof.md` says what is proved.
+//!
+//! The model is the text file `protocol.model`. The solver and the simulator both read that text.
+
+pub mod model;
+pub mod parser;
+pub mod prover;
+
+/// The text of the model.
+pub const PROTOCOL: &str = include_str!("../protocol.model");

@@ -1,0 +1,151 @@
+//! A parsed model: a transition system whose state is a set of relations. All of them are empty at first.
+
+/// A position in [`Model::sorts`].
+pub type SortId = usize;
+/// A position in [`Model::symbols`].
+pub type SymbolId = usize;
+/// A position in [`Model::variables`]. No variable is bound again within its own scope.
+pub type VariableId = usize;
+
+/// Definitions do not appear here, because the parser expands them.
+#[derive(Clone, Debug, Default)]
+pub struct Model {
+    pub sorts: Vec<Sort>,
+    pub symbols: Vec<Symbol>,
+    pub variables: Vec<Variable>,
+    pub axioms: Vec<Named>,
+    pub actions: Vec<Action>,
+    /// Together they are inductive.
+    pub invariants: Vec<Named>,
+    /// Each follows from the invariants and the earlier lemmas.
+    pub lemmas: Vec<Named>,
+    /// Each follows from the invariants and the lemmas.
+    pub theorems: Vec<Named>,
+    /// For each attempt to find an example, the size of each sort.
+    pub example_sizes: Vec<Vec<usize>>,
+    /// They make examples plausible. No proof assumes them.
+    pub example_rules: Vec<Named>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Sort {
+    pub name: String,
+    /// Whether the sort has a total order.
+    pub is_ordered: bool,
+}
+
+/// A relation, a function or a constant.
+#[derive(Clone, Debug)]
+pub struct Symbol {
+    pub name: String,
+    pub parameters: Vec<VariableId>,
+    /// `None` for a relation.
+    pub result: Option<SortId>,
+    /// Whether actions change it. Only relations change.
+    pub is_state: bool,
+    /// Whether it is state that only the proof reads.
+    pub is_ghost: bool,
+    /// The meaning, in which each parameter's name is a word.
+    pub words: String,
+}
+
+#[derive(Clone, Debug)]
+pub struct Variable {
+    pub name: String,
+    pub sort: SortId,
+}
+
+#[derive(Clone, Debug)]
+pub struct Named {
+    pub name: String,
+    pub formula: Formula,
+    /// The invariants and lemmas with an `exists` that the proof of this formula needs.
+    pub using: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Action {
+    pub name: String,
+    pub parameters: Vec<VariableId>,
+    pub guards: Vec<Named>,
+    /// All conditions read the state before the action. Of two updates of one tuple, the later one counts.
+    pub updates: Vec<Update>,
+    /// Like `updates`, but only the proof needs them.
+    pub ghost_updates: Vec<Update>,
+}
+
+/// Adds or removes a tuple, for all values of `variables` that satisfy `condition`.
+#[derive(Clone, Debug)]
+pub struct Update {
+    pub relation: SymbolId,
+    pub arguments: Vec<Term>,
+    /// Each is exactly one of the `arguments`. Empty for an update of one tuple.
+    pub variables: Vec<VariableId>,
+    pub condition: Option<Formula>,
+    pub adds: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Term {
+    Variable(VariableId),
+    /// A function or a constant.
+    Apply(SymbolId, Vec<Term>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Formula {
+    Holds(SymbolId, Vec<Term>),
+    Equal(Term, Term),
+    Less(Term, Term),
+    LessOrEqual(Term, Term),
+    Not(Box<Formula>),
+    And(Vec<Formula>),
+    Or(Vec<Formula>),
+    Implies(Box<Formula>, Box<Formula>),
+    Forall(Vec<VariableId>, Box<Formula>),
+    Exists(Vec<VariableId>, Box<Formula>),
+}
+
+impl Action {
+    /// Includes the updates of ghosts.
+    pub fn updates_of(&self, relation: SymbolId) -> impl Iterator<Item = &Update> {
+        self.updates.iter().chain(&self.ghost_updates).filter(move |update| update.relation == relation)
+    }
+
+    pub fn changes(&self, relation: SymbolId) -> bool {
+        self.updates_of(relation).next().is_some()
+    }
+}
+
+impl Formula {
+    /// Whether the formula mentions a relation that passes `test`.
+    pub fn reads(&self, test: &dyn Fn(SymbolId) -> bool) -> bool {
+        match self {
+            Formula::Holds(relation, _) => test(*relation),
+            Formula::Equal(..) | Formula::Less(..) | Formula::LessOrEqual(..) => false,
+            Formula::Not(body) | Formula::Forall(_, body) | Formula::Exists(_, body) => body.reads(test),
+            Formula::And(parts) | Formula::Or(parts) => parts.iter().any(|part| part.reads(test)),
+            Formula::Implies(premise, conclusion) => premise.reads(test) || conclusion.reads(test),
+        }
+    }
+}
+
+impl Model {
+    pub fn sort_of(&self, term: &Term) -> SortId {
+        match term {
+            Term::Variable(variable) => self.variables[*variable].sort,
+            Term::Apply(symbol, _) => self.symbols[*symbol].result.expect("the parser allows only functions in terms"),
+        }
+    }
+
+    /// The words of `symbol`, with `arguments` in the place of its parameters.
+    pub fn sentence(&self, symbol: SymbolId, arguments: &[String]) -> String {
+        let Symbol { parameters, words, .. } = &self.symbols[symbol];
+        let replace = |piece: &str| {
+            let word = piece.trim_end_matches(|letter: char| !letter.is_alphanumeric());
+            let position = parameters.iter().position(|parameter| self.variables[*parameter].name == word);
+            position.map_or(piece.to_owned(), |position| format!("{}{}", arguments[position], &piece[word.len()..]))
+        };
+        words.split_inclusive(|letter: char| !letter.is_alphanumeric()).map(replace).collect()
+    }
+}

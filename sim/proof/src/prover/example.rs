@@ -1,0 +1,156 @@
+//! Finds small examples, and tells them in words.
+//!
+//! An example begins in a state that satisfies all invariants. That state need not be reachable.
+
+use super::{
+    grounding::{Grounding, all, any, choice, fact, later_fact, not},
+    smt::State,
+    solver::Solver,
+};
+use crate::model::{Formula, Model, Named, SortId, Symbol, SymbolId, VariableId};
+use std::collections::BTreeSet;
+
+pub struct Example<'a> {
+    /// The goal that is false in the example.
+    pub broken: Option<&'a Named>,
+    pub words: String,
+}
+
+/// Finds an example of `state` in which one of `goals` is false. Without goals, any example will do.
+pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Option<Example<'a>>, String> {
+    for sizes in &model.example_sizes {
+        let grounding = question(model, sizes, state, goals);
+        let mut solver = Solver::start()?;
+        // This logic selects the SAT solver.
+        solver.tell(&format!("(set-logic QF_FD) {}", grounding.text))?;
+        if solver.is_satisfiable()? {
+            let solution = Solution { model, truths: minimize(model, &grounding, &mut solver)?, grounding };
+            let broken = goals.iter().copied().find(|goal| solution.truths.contains(&is_broken(goal)));
+            return Ok(Some(Example { broken, words: solution.words(state, broken) }));
+        }
+    }
+    Ok(None)
+}
+
+fn is_broken(goal: &Named) -> String {
+    format!("broken.{}", goal.name)
+}
+
+/// The variables of which a goal speaks, and what it says about them.
+fn opened(goal: &Named) -> (&[VariableId], &Formula) {
+    if let Formula::Forall(variables, body) = &goal.formula { (variables, body) } else { (&[], &goal.formula) }
+}
+
+fn question<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named]) -> Grounding<'a> {
+    let mut grounding = Grounding::new(model, sizes.to_vec());
+    let mut assumptions: Vec<&Named> = model.axioms.iter().chain(&model.example_rules).collect();
+    if !matches!(state, State::Initial) {
+        assumptions.extend(&model.invariants);
+    }
+    if let State::After(action) = state {
+        grounding.declare_effects(action);
+        assumptions.extend(&action.guards);
+    }
+    for assumption in assumptions {
+        let formula = grounding.formula(&assumption.formula, State::Current);
+        grounding.assert(&formula);
+    }
+    for goal in goals {
+        let (variables, body) = opened(goal);
+        grounding.declare_free(variables);
+        let holds = grounding.formula(body, state);
+        grounding.define(is_broken(goal), &not(&holds));
+    }
+    if !goals.is_empty() {
+        grounding.assert(&any(goals.iter().map(|goal| is_broken(goal))));
+    }
+    grounding
+}
+
+/// The true propositions of a solution from which no facts can be left out.
+fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result<BTreeSet<String>, String> {
+    let relations = model.symbols.iter().enumerate().filter(|(_, symbol)| symbol.result.is_none());
+    let mut facts: Vec<String> = relations
+        .flat_map(|(id, symbol)| grounding.tuples(&symbol.parameters).into_iter().map(move |tuple| fact(id, &tuple)))
+        .collect();
+    loop {
+        let truths = solver.true_among(&grounding.propositions)?;
+        let absent = any(facts.extract_if(.., |fact| !truths.contains(fact)));
+        solver.tell(&format!("(assert (not {absent})) (assert (not {}))", all(facts.clone())))?;
+        if !solver.is_satisfiable()? {
+            return Ok(truths);
+        }
+    }
+}
+
+struct Solution<'a> {
+    model: &'a Model,
+    grounding: Grounding<'a>,
+    truths: BTreeSet<String>,
+}
+
+impl Solution<'_> {
+    fn words(&self, state: State, broken: Option<&Named>) -> String {
+        let [mut given, mut before, mut ghosts, mut step, mut after]: [Vec<String>; 5] = Default::default();
+        for (id, symbol) in self.model.symbols.iter().enumerate().filter(|(_, symbol)| !self.is_arithmetic(symbol)) {
+            let changes = matches!(state, State::After(action) if action.changes(id));
+            for tuple in self.grounding.tuples(&symbol.parameters) {
+                let (sentence, held) = (self.sentence(id, &tuple), self.truths.contains(&fact(id, &tuple)));
+                if changes && held != self.truths.contains(&later_fact(id, &tuple)) {
+                    after.push(if held { format!("no longer: {sentence}") } else { sentence.clone() });
+                }
+                if let Some(sort) = symbol.result {
+                    let result = self.value(sort, |value| fact(id, &[&tuple[..], &[value]].concat()));
+                    given.extend((self.grounding.size(sort) > 1).then(|| format!("{sentence} is {result}")));
+                } else if held && symbol.is_ghost {
+                    ghosts.push(sentence);
+                } else if held {
+                    if symbol.is_state { &mut before } else { &mut given }.push(sentence);
+                }
+            }
+        }
+        if let State::After(action) = state {
+            step.push(self.call(&action.name, &action.parameters));
+        }
+        let broken = broken.iter().map(|goal| self.call(&goal.name, opened(goal).0)).collect();
+        let parts = [
+            ("given", given),
+            ("before", before),
+            ("history", ghosts),
+            ("step", step),
+            ("after", after),
+            ("breaks", broken),
+        ];
+        let parts = parts.iter().filter(|(_, lines)| !lines.is_empty());
+        parts.map(|(title, lines)| format!("  {title:8}{}\n", lines.join("\n          "))).collect()
+    }
+
+    /// Whether the symbol is a fixed relation between numbers, or a constant number. A reader knows these.
+    fn is_arithmetic(&self, symbol: &Symbol) -> bool {
+        let mut sorts = symbol.parameters.iter().map(|it| self.model.variables[*it].sort).chain(symbol.result);
+        let is_function = symbol.result.is_some() && !symbol.parameters.is_empty();
+        !symbol.is_state && !is_function && sorts.all(|sort| self.model.sorts[sort].is_ordered)
+    }
+
+    fn sentence(&self, symbol: SymbolId, tuple: &[usize]) -> String {
+        let sorts = self.model.symbols[symbol].parameters.iter().map(|it| self.model.variables[*it].sort);
+        self.model.sentence(symbol, &sorts.zip(tuple).map(|(sort, value)| self.name(sort, *value)).collect::<Vec<_>>())
+    }
+
+    fn call(&self, name: &str, variables: &[VariableId]) -> String {
+        let assignment = |id: &VariableId| {
+            let variable = &self.model.variables[*id];
+            format!("{} = {}", variable.name, self.value(variable.sort, |value| choice(*id, value)))
+        };
+        format!("{name}({})", variables.iter().map(assignment).collect::<Vec<_>>().join(", "))
+    }
+
+    fn value(&self, sort: SortId, proposition: impl Fn(usize) -> String) -> String {
+        let value = (0..self.grounding.size(sort)).find(|value| self.truths.contains(&proposition(*value)));
+        self.name(sort, value.expect("the question demands one value"))
+    }
+
+    fn name(&self, sort: SortId, value: usize) -> String {
+        format!("{} {value}", self.model.sorts[sort].name)
+    }
+}

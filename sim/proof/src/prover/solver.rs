@@ -1,0 +1,72 @@
+//! A conversation with the program `z3`.
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead, BufReader, ErrorKind, Write},
+    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+};
+
+/// The work that one question may take, in the solver's own units. Unlike a timeout, it ignores the machine's load.
+const WORK_MAX: u64 = 100_000_000;
+
+const MISSING: &str = "the solver z3 is not in PATH. On Debian: `sudo apt-get install z3`. Elsewhere: \
+                       `brew install z3` or `pip install z3-solver`";
+
+pub struct Solver {
+    process: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+}
+
+impl Solver {
+    pub fn start() -> Result<Self, String> {
+        let started = Command::new("z3").arg("-in").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut process = started.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => MISSING.to_owned(),
+            _ => format!("cannot start z3: {error}"),
+        })?;
+        let input = process.stdin.take().expect("it is a pipe");
+        let output = BufReader::new(process.stdout.take().expect("it is a pipe"));
+        let mut solver = Self { process, input, output };
+        // By default the solver skips a command that it does not understand.
+        solver.tell("(set-option :error-behavior immediate-exit)").map(|()| solver)
+    }
+
+    pub fn tell(&mut self, commands: &str) -> Result<(), String> {
+        writeln!(self.input, "{commands}").map_err(|error| format!("cannot write to z3: {error}"))
+    }
+
+    fn ask(&mut self, command: &str) -> Result<String, String> {
+        self.tell(&format!("{command} (echo \"end\")"))?;
+        let mut answer = String::new();
+        for line in (&mut self.output).lines() {
+            match line.map_err(|error| format!("cannot read from z3: {error}"))?.as_str() {
+                "end" | "\"end\"" => return Ok(answer),
+                line => answer += line,
+            }
+        }
+        Err(format!("z3 has stopped: {answer}"))
+    }
+
+    /// It is an error if the solver gives up.
+    pub fn is_satisfiable(&mut self) -> Result<bool, String> {
+        match self.ask(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?.as_str() {
+            "sat" => Ok(true),
+            "unsat" => Ok(false),
+            answer => Err(format!("z3 answers `{answer}`")),
+        }
+    }
+
+    /// Those of the Boolean constants `names` that are true in the last solution.
+    pub fn true_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
+        let answer = self.ask(&format!("(get-value ({}))", names.join(" ")))?;
+        Ok(answer.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())
+    }
+}
+
+impl Drop for Solver {
+    fn drop(&mut self) {
+        _ = self.process.kill();
+        _ = self.process.wait();
+    }
+}
