@@ -2,6 +2,7 @@
 //!
 //! The model is the text file `protocol.model`. The solver and the simulator both read that text.
 
+pub mod eval;
 pub mod model;
 pub mod parser;
 pub mod prover;

@@ -1,0 +1,241 @@
+//! Compiles guards and updates to queries, as a database plans a join.
+//!
+//! Every formula becomes a search for values that satisfy a list of conditions: `forall` searches a counterexample. A
+//! condition is tested as soon as its variables have values. A variable takes its values from a relation that must hold
+//! for it, or else from its whole sort.
+
+use super::ARITY_MAX;
+use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, Update, VariableId};
+
+/// A model whose actions are ready for execution.
+#[derive(Debug)]
+pub struct Program {
+    model: Model,
+    pub(super) actions: Vec<ActionPlan>,
+    /// For each relation, the orders of columns that scans need. The first is the declared order.
+    pub(super) column_orders: Vec<Vec<Vec<usize>>>,
+}
+
+#[derive(Debug)]
+pub(super) struct ActionPlan {
+    pub name: String,
+    /// The parameters that the caller supplies.
+    pub given: Vec<VariableId>,
+    /// The query of each guard includes the earlier guards, because they share the open parameters.
+    pub guards: Vec<(String, Query)>,
+    pub updates: Vec<Query>,
+}
+
+#[derive(Debug)]
+pub(super) enum Query {
+    Stored(SymbolId, Vec<Term>),
+    Fixed(SymbolId, Vec<Term>),
+    Equal(Term, Term),
+    Less(Term, Term),
+    Not(Box<Query>),
+    All(Vec<Query>),
+    /// Succeeds if the inner query does for some row.
+    Scan(Scan, Box<Query>),
+    /// Succeeds if the inner query does for some value of the sort.
+    Enumerate(VariableId, SortId, Box<Query>),
+    /// Records a change and fails, so that the search visits every solution.
+    Change {
+        relation: SymbolId,
+        arguments: Vec<Term>,
+        adds: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub relation: SymbolId,
+    /// The position of the column order, which is `key` followed by `variables`.
+    pub table: usize,
+    pub key: Vec<Term>,
+    /// A lower bound of the first variable.
+    pub at_least: Option<Term>,
+    pub variables: Vec<VariableId>,
+}
+
+impl Program {
+    /// Each action needs one signature with the names of its parameters, such as `pick(v, i, _, b)`. A parameter
+    /// written as `_` is *open*: a step searches a value for which the guards hold.
+    pub fn new(model: Model, signatures: &[&str]) -> Result<Self, String> {
+        if let Some(symbol) = model.symbols.iter().find(|symbol| symbol.parameters.len() > ARITY_MAX) {
+            return Err(format!("`{}` has more than {ARITY_MAX} parameters", symbol.name));
+        }
+        let column_orders = model.symbols.iter().map(|symbol| vec![(0..symbol.parameters.len()).collect()]).collect();
+        let mut planner = Planner { model: &model, column_orders };
+        let actions = signatures.iter().map(|signature| planner.action(signature)).collect::<Result<Vec<_>, _>>()?;
+        match model.actions.iter().find(|action| actions.iter().all(|plan| plan.name != action.name)) {
+            Some(action) => Err(format!("`{}` has no signature", action.name)),
+            None => Ok(Self { column_orders: planner.column_orders, actions, model }),
+        }
+    }
+
+    pub fn model(&self) -> &Model {
+        &self.model
+    }
+
+    /// The name of an action, and its parameters that are not open.
+    pub fn signature(&self, action: usize) -> (&str, &[VariableId]) {
+        (&self.actions[action].name, &self.actions[action].given)
+    }
+}
+
+/// A formula, and the truth value that it must have.
+type Condition<'f> = (&'f Formula, bool);
+
+struct Planner<'m> {
+    model: &'m Model,
+    column_orders: Vec<Vec<Vec<usize>>>,
+}
+
+impl Planner<'_> {
+    fn action(&mut self, signature: &str) -> Result<ActionPlan, String> {
+        let model = self.model;
+        let words: Vec<&str> = signature.split(['(', ',', ' ', ')']).filter(|word| !word.is_empty()).collect();
+        let fits = |action: &&Action| {
+            let names = action.parameters.iter().map(|parameter| &model.variables[*parameter].name);
+            words.len() == names.len() + 1
+                && words[0] == action.name
+                && names.zip(&words[1..]).all(|(name, word)| name == word || *word == "_")
+        };
+        let action = model.actions.iter().find(fits).ok_or(format!("the model has no action `{signature}`"))?;
+        let is_given = |parameter: &VariableId| words[1..].contains(&model.variables[*parameter].name.as_str());
+        let (given, open): (Vec<_>, Vec<_>) = action.parameters.iter().copied().partition(is_given);
+        let (mut conditions, mut guards) = (Vec::new(), Vec::new());
+        let mut restricted = Vec::new();
+        for guard in &action.guards {
+            conditions.extend(split((&guard.formula, true)));
+            restricted.clone_from(&open);
+            restricted.retain(|parameter| conditions.iter().any(|(formula, _)| mentions(formula, &[*parameter])));
+            guards.push((guard.name.clone(), self.search(restricted.clone(), conditions.clone(), None)));
+        }
+        if restricted != open {
+            return Err(format!("no guard restricts an open parameter of `{signature}`"));
+        }
+        let updates = action.updates.iter().map(|update| self.update(update)).collect();
+        Ok(ActionPlan { name: action.name.clone(), given, guards, updates })
+    }
+
+    fn update(&mut self, Update { relation, arguments, variables, condition, adds }: &Update) -> Query {
+        let is_present = Formula::Holds(*relation, arguments.clone());
+        let formulas = (!adds).then_some(&is_present).into_iter().chain(condition);
+        let conditions = formulas.flat_map(|formula| split((formula, true))).collect();
+        let change = Query::Change { relation: *relation, arguments: arguments.clone(), adds: *adds };
+        self.search(variables.clone(), conditions, Some(change))
+    }
+
+    /// A search for values of `unbound` that satisfy the conditions, and then `last`.
+    fn search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
+        let (waiting, ready): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|(it, _)| mentions(it, &unbound));
+        let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.test(condition)).collect();
+        queries.extend(if unbound.is_empty() { last } else { Some(self.bind(unbound, waiting, last)) });
+        if queries.len() == 1 { queries.remove(0) } else { Query::All(queries) }
+    }
+
+    /// Chooses the source of the next values, and continues the search.
+    fn bind(&mut self, mut unbound: Vec<VariableId>, mut conditions: Vec<Condition>, last: Option<Query>) -> Query {
+        for position in 0..conditions.len() {
+            if let Some(mut scan) = self.scan(conditions[position], &unbound) {
+                conditions.remove(position);
+                scan.at_least = conditions.iter().find_map(|it| lower_bound(*it, scan.variables[0], &unbound)).cloned();
+                unbound.retain(|variable| !scan.variables.contains(variable));
+                return Query::Scan(scan, Box::new(self.search(unbound, conditions, last)));
+            }
+            // The relation may be inside a quantifier. Two uses of one definition share variables, so they stay apart.
+            if let (Formula::Exists(variables, body), true) = conditions[position]
+                && conditions.iter().filter(|(formula, _)| mentions(formula, variables)).count() == 1
+                && mentions(body, variables)
+            {
+                unbound.extend(variables);
+                conditions.splice(position..=position, split((body, true)));
+                return self.search(unbound, conditions, last);
+            }
+        }
+        let variable = unbound.remove(0);
+        let sort = self.model.variables[variable].sort;
+        Query::Enumerate(variable, sort, Box::new(self.search(unbound, conditions, last)))
+    }
+
+    /// Possible for a relation of the state in which each unbound variable is exactly one argument.
+    fn scan(&mut self, condition: Condition, unbound: &[VariableId]) -> Option<Scan> {
+        let (&Formula::Holds(relation, ref arguments), true) = condition else { return None };
+        if !self.model.symbols[relation].is_state {
+            return None;
+        }
+        let (free, known): (Vec<_>, Vec<_>) = (0..arguments.len()).partition(|at| contains(&arguments[*at], unbound));
+        let mut variables = Vec::new();
+        for column in &free {
+            match arguments[*column] {
+                Term::Variable(variable) if !variables.contains(&variable) => variables.push(variable),
+                _ => return None,
+            }
+        }
+        let key = known.iter().map(|column| arguments[*column].clone()).collect();
+        let (order, orders) = ([known, free].concat(), &mut self.column_orders[relation]);
+        let table = orders.iter().position(|other| *other == order).unwrap_or_else(|| {
+            orders.push(order);
+            orders.len() - 1
+        });
+        Some(Scan { relation, table, key, at_least: None, variables })
+    }
+
+    /// The query for a condition whose free variables all have values.
+    fn test(&mut self, (formula, wanted): Condition) -> Query {
+        let mut search =
+            |variables: &[_], body, truth| (self.search(variables.to_vec(), split((body, truth)), None), truth);
+        let (query, truth) = match formula {
+            Formula::Exists(variables, body) => search(variables, body, true),
+            Formula::Forall(variables, body) => search(variables, body, false),
+            Formula::And(_) | Formula::Not(_) => search(&[], formula, true),
+            Formula::Or(_) | Formula::Implies(..) => search(&[], formula, false),
+            Formula::Holds(relation, arguments) => {
+                let lookup = if self.model.symbols[*relation].is_state { Query::Stored } else { Query::Fixed };
+                (lookup(*relation, arguments.clone()), true)
+            }
+            Formula::Equal(left, right) => (Query::Equal(left.clone(), right.clone()), true),
+            Formula::Less(left, right) => (Query::Less(left.clone(), right.clone()), true),
+            Formula::LessOrEqual(left, right) => (Query::Less(right.clone(), left.clone()), false),
+        };
+        if truth == wanted { query } else { Query::Not(Box::new(query)) }
+    }
+}
+
+/// The smallest conditions whose conjunction is `condition`.
+fn split(condition: Condition) -> Vec<Condition> {
+    match condition {
+        (Formula::Not(body), truth) => split((body, !truth)),
+        (Formula::And(parts), truth @ true) | (Formula::Or(parts), truth @ false) => {
+            parts.iter().flat_map(|part| split((part, truth))).collect()
+        }
+        (Formula::Implies(premise, conclusion), false) => [split((premise, true)), split((conclusion, false))].concat(),
+        _ => vec![condition],
+    }
+}
+
+fn lower_bound<'f>((formula, truth): Condition<'f>, variable: VariableId, unbound: &[VariableId]) -> Option<&'f Term> {
+    let (Formula::Less(left, right) | Formula::LessOrEqual(left, right)) = formula else { return None };
+    let (low, high) = if truth { (left, right) } else { (right, left) };
+    (*high == Term::Variable(variable) && !contains(low, unbound)).then_some(low)
+}
+
+fn mentions(formula: &Formula, variables: &[VariableId]) -> bool {
+    match formula {
+        Formula::Holds(_, arguments) => arguments.iter().any(|term| contains(term, variables)),
+        Formula::Equal(left, right) | Formula::Less(left, right) | Formula::LessOrEqual(left, right) => {
+            contains(left, variables) || contains(right, variables)
+        }
+        Formula::Not(body) | Formula::Forall(_, body) | Formula::Exists(_, body) => mentions(body, variables),
+        Formula::And(parts) | Formula::Or(parts) => parts.iter().any(|part| mentions(part, variables)),
+        Formula::Implies(premise, conclusion) => mentions(premise, variables) || mentions(conclusion, variables),
+    }
+}
+
+fn contains(term: &Term, variables: &[VariableId]) -> bool {
+    match term {
+        Term::Variable(variable) => variables.contains(variable),
+        Term::Apply(_, arguments) => arguments.iter().any(|argument| contains(argument, variables)),
+    }
+}
