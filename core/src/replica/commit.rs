@@ -476,8 +476,8 @@ impl Replica {
 
     /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
     /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed by the
-    /// answering leader, or by an earlier leader whose commit index at the time lies within the answering leader's
-    /// recovered range. So every lost record is at most one window above `commit_index`.
+    /// answering leader, at most one window above `commit_index`, or in an earlier view. No earlier view chooses a
+    /// batch above the answering leader's recovered range, so a record that is lost there does not matter.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete_log {

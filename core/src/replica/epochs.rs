@@ -22,8 +22,8 @@
 //! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. It enters
 //!    with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
-//!    that are not answered yet are confirmed again in the next epoch. Leases end with their epoch, both those held and
-//!    those granted.
+//!    that still wait for their index are confirmed again in the next epoch. Leases end with their epoch, both those
+//!    held and those granted.
 //! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
 //!    lists it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
 //!    enters like every other member, holding everything before the epoch. [`super::links`] says why its votes are not
