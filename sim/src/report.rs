@@ -3,7 +3,7 @@
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
-        CounterKind, FailoverTimes, MessageCounts, coverage,
+        CounterKind, FailoverTimes, MessageCounts, action_names, coverage,
         sweep::{Campaign, Shard},
     },
 };
@@ -13,6 +13,9 @@ use std::{
     fmt::{self, Write},
     ops::Range,
 };
+
+const ACTION_PREFIX: &str = "action_";
+const OUTSIDE_PREFIX: &str = "outside_";
 
 /// The report of one run: faults, events, checks, and the verdict.
 pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
@@ -128,7 +131,8 @@ pub struct Summary {
     /// Failed runs, sorted by seed.
     pub violations: Vec<ViolationRecord>,
     /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
-    /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something.
+    /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something. The oracle
+    /// `refinement` adds `action_NAME` for each action of the model, and `outside_WHAT` for what the model leaves out.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]
@@ -179,12 +183,15 @@ impl Summary {
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
         let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
         let checked_runs = campaign.checked_runs.iter().map(|(oracle, runs)| (checked_runs_name(oracle), runs));
+        let steps = campaign.model_steps.actions.iter().map(|(name, count)| (format!("{ACTION_PREFIX}{name}"), *count));
+        let outside =
+            campaign.model_steps.outside.iter().map(|(name, count)| (format!("{OUTSIDE_PREFIX}{name}"), *count));
         Self {
             clusters: campaign.runs,
             events: campaign.events,
             operations: campaign.operations,
             violations,
-            counters: counters.chain(sent).chain(checks).chain(checked_runs).collect(),
+            counters: counters.chain(sent).chain(checks).chain(checked_runs).chain(steps).chain(outside).collect(),
             marks: campaign.coverage.iter().collect(),
             failovers: campaign.failovers.clone(),
             seeds: format!("{}..{}", seeds.start, seeds.end),
@@ -282,6 +289,12 @@ impl Summary {
         }
         table("sent", &mut MessageCounts::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
         table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_name(*oracle))));
+        if count(&check_name(Oracle::Refinement)) > 0 {
+            for (title, prefix) in [("model", ACTION_PREFIX), ("outside", OUTSIDE_PREFIX)] {
+                let pairs = self.counters.iter().filter_map(|(key, count)| Some((key.strip_prefix(prefix)?, *count)));
+                write_columns(&mut text, title, pairs).expect("writing to a string cannot fail");
+            }
+        }
         for (row, (name, samples)) in self.failovers.counts().enumerate() {
             let Some(Percentiles { median, p99 }) = Percentiles::of(&self.failovers, name) else { continue };
             let title = if row == 0 { "failover" } else { "" };
@@ -337,7 +350,7 @@ fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     parsed.ok_or_else(|| format!("\"{text}\" is not a shard such as 0/2"))
 }
 
-/// The coverage goals and counters that none of these reports has reached, with their descriptions.
+/// The coverage goals, counters and actions that none of these reports has reached, with their descriptions.
 pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let is_reached = |name: &str| {
         let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
@@ -345,7 +358,8 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     };
     let counters = Counter::ALL.iter().filter(|counter| counter.should_occur());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
-    coverage::all().chain(counters).filter(|(name, _)| !is_reached(name)).collect()
+    let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
+    coverage::all().chain(counters).chain(actions).filter(|(name, _)| !is_reached(name)).collect()
 }
 
 #[cfg(test)]

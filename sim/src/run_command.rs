@@ -15,7 +15,7 @@ use iosdb_sim::{
     Scenario,
     internals::{
         Profile, expectation_mismatch, run_catching_panics,
-        scenario::parse,
+        scenario::{Refinement, parse},
         sweep::{self, Campaign, ScenarioSource, Shard, Sweep},
         world::{self, World},
     },
@@ -57,6 +57,9 @@ pub struct RunArgs {
     /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only)
     #[arg(long, default_value = "swarm", value_parser = profile)]
     profile: Profile,
+    /// Check that each run is a run of the proved model: off, on, or only (with all other oracles off)
+    #[arg(long, value_name = "SETTING", value_parser = parse::refinement)]
+    refinement: Option<Refinement>,
     /// Number of threads [default: number of processors]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
@@ -104,9 +107,13 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
 impl RunArgs {
     fn source(&self) -> Result<ScenarioSource, String> {
         Ok(match &self.scenario {
-            Some(file) => ScenarioSource::Fixed(Box::new(read(file)?)),
-            None => self.profile.into(),
+            Some(file) => ScenarioSource::Fixed(Box::new(self.with_refinement(read(file)?))),
+            None => ScenarioSource::Generated(self.profile, self.refinement.unwrap_or(Refinement::Off)),
         })
+    }
+
+    fn with_refinement(&self, scenario: Scenario) -> Scenario {
+        Scenario { refinement: self.refinement.unwrap_or(scenario.refinement), ..scenario }
     }
 
     fn saver(&self) -> FailureSaver {
@@ -124,6 +131,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         Some(file) => (file.display().to_string(), Scenario { seed, ..read(file)? }),
         None => generated(args.profile, seed),
     };
+    let scenario = args.with_refinement(scenario);
     let outcome = run_catching_panics(&mut world::run, &scenario);
     let (arguments, run_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
@@ -279,7 +287,8 @@ fn resume_header(sweep: &Sweep) -> String {
     let Sweep { source, seeds, shard, .. } = sweep;
     let first_run = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));
     let source = match source {
-        ScenarioSource::Generated(profile) => profile.name().to_string(),
+        ScenarioSource::Generated(profile, Refinement::Off) => profile.name().to_string(),
+        ScenarioSource::Generated(profile, setting) => format!("{}, refinement {}", profile.name(), setting.name()),
         ScenarioSource::Fixed(scenario) => format!("scenario {:016x}", xxh3_64(scenario.to_string().as_bytes())),
     };
     serde_json::json!({

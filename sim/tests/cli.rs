@@ -123,7 +123,7 @@ fn situations_that_no_report_has_reached_are_listed() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     for (name, seeds) in [("calm", "0..3"), ("swarm", "0..40")] {
-        let json = sim(folder, &["--seeds", seeds, "--profile", name, "--json"]).stdout;
+        let json = sim(folder, &["--seeds", seeds, "--profile", name, "--refinement", "on", "--json"]).stdout;
         let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
         report["counters"]["disks_wiped"] = 0.into();
         std::fs::write(folder.join(format!("{name}.json")), report.to_string()).unwrap();

@@ -67,7 +67,7 @@ pub mod internals {
         };
     }
     pub mod scenario {
-        pub use crate::scenario::{Cluster, Expect, MessageKind, event::Subject, parse};
+        pub use crate::scenario::{Cluster, Expect, MessageKind, Refinement, event::Subject, parse};
     }
     pub mod sweep {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, check_determinism, failure};
@@ -85,6 +85,7 @@ pub mod internals {
     pub use crate::{
         failover::FailoverTimes,
         generator::{Profile, generate},
+        ghost::refinement::{StepCounts, action_names},
         guard::run_catching_panics,
         outcome::{CounterKind, MessageCounts, expectation_mismatch, first_ineffective_line},
         shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},

@@ -71,6 +71,9 @@ oracles! {
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
+    /// The run is a run of the proved model (`docs/proof.md`): each step of a member is an action whose guards hold.
+    /// Checked only in scenarios with the directive `refinement`.
+    Refinement = "refinement",
     /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress
     /// notification never arrives ahead of the events that it covers. The watch ends only if compaction removes events
     /// that it has not yet received.

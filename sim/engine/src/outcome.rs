@@ -3,6 +3,7 @@
 use crate::{
     coverage::Coverage,
     failover::Sample,
+    ghost::refinement::StepCounts,
     oracle::{Checks, Violation},
     scenario::{Expect, MessageKind, Scenario},
 };
@@ -405,6 +406,8 @@ pub struct Outcome {
     pub sent: MessageCounts,
     /// The number of checks by each oracle.
     pub checks: Checks,
+    /// Empty unless the oracle `refinement` is on.
+    pub model_steps: StepCounts,
     /// The durations of the failovers in the calm stretch (see [`Scenario::has_calm_stretch`]).
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.

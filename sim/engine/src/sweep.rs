@@ -8,9 +8,10 @@ use crate::{
     coverage::CoverageCounts,
     failover::FailoverTimes,
     generator::{Profile, generate},
+    ghost::refinement::StepCounts,
     oracle::{Checks, Oracle, Violation},
     outcome::{Counters, MessageCounts, Outcome},
-    scenario::{Expect, Scenario},
+    scenario::{Expect, Refinement, Scenario},
     shrink::Runner,
     world::{
         self,
@@ -78,6 +79,7 @@ pub struct Campaign {
     pub checks: Checks,
     /// For each oracle, the number of runs in which it checked something.
     pub checked_runs: Checks,
+    pub model_steps: StepCounts,
     pub failovers: FailoverTimes,
     /// The sum, over all runs, of a hash of the run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
@@ -97,6 +99,7 @@ impl Campaign {
         self.sent.merge(&outcome.sent);
         self.checks.add(&outcome.checks);
         self.checked_runs.count_run(&outcome.checks);
+        self.model_steps.merge(&outcome.model_steps);
         self.failovers.add(&outcome.failovers);
         self.digest = self.digest.wrapping_add(mix(mix(seed) ^ outcome.digest));
     }
@@ -110,6 +113,7 @@ impl Campaign {
         self.sent.merge(&other.sent);
         self.checks.add(&other.checks);
         self.checked_runs.add(&other.checked_runs);
+        self.model_steps.merge(&other.model_steps);
         self.failovers.merge(&other.failovers);
         self.digest = self.digest.wrapping_add(other.digest);
         self.failures.extend(other.failures);
@@ -120,7 +124,7 @@ impl Campaign {
 #[derive(Clone, Debug)]
 pub enum ScenarioSource {
     /// The scenario that the generator draws from the seed.
-    Generated(Profile),
+    Generated(Profile, Refinement),
     /// This scenario, with its own seed replaced by the given one.
     Fixed(Box<Scenario>),
 }
@@ -128,7 +132,9 @@ pub enum ScenarioSource {
 impl ScenarioSource {
     pub fn scenario(&self, seed: u64) -> Scenario {
         match self {
-            ScenarioSource::Generated(profile) => generate(*profile, seed),
+            ScenarioSource::Generated(profile, refinement) => {
+                Scenario { refinement: *refinement, ..generate(*profile, seed) }
+            }
             ScenarioSource::Fixed(scenario) => Scenario { seed, ..Scenario::clone(scenario) },
         }
     }
@@ -136,7 +142,7 @@ impl ScenarioSource {
 
 impl From<Profile> for ScenarioSource {
     fn from(profile: Profile) -> Self {
-        ScenarioSource::Generated(profile)
+        ScenarioSource::Generated(profile, Refinement::Off)
     }
 }
 

@@ -58,6 +58,11 @@ impl Epochs {
         self.requested.contains_key(&digest)
     }
 
+    /// The epoch that this batch asks for, if it is a change.
+    pub fn begun_by(&self, digest: Digest) -> Option<Epoch> {
+        self.requested.get(&digest).map(|(change, _)| change.epoch)
+    }
+
     /// Called when everything up to `index` is chosen. `digest` identifies the batch at `index`. If that batch is a
     /// valid change, a new epoch begins.
     pub fn on_chosen(&mut self, index: Index, digest: Digest) {

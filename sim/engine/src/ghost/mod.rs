@@ -20,6 +20,7 @@ mod member;
 mod messages;
 mod notes;
 mod quorum;
+pub mod refinement;
 mod rules;
 mod time;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
 pub use quorum::Quorums;
+use refinement::{Checked, Mapping, StepCounts};
 use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
@@ -106,6 +108,9 @@ pub struct Ghost {
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
     event_count: u64,
+    /// Present if the oracle `refinement` is on.
+    mapping: Option<Box<Mapping>>,
+    checks_only_refinement: bool,
     checks: Checks,
     violation: Option<Violation>,
 }
@@ -135,10 +140,21 @@ impl Ghost {
             losses: Losses::default(),
             credits: Credits::default(),
             event_count: 0,
+            mapping: None,
+            checks_only_refinement: false,
             checks: Checks::default(),
             violation: None,
             machines,
         }
+    }
+
+    /// Turns the oracle `refinement` on, before the first event. If it is alone, no other oracle reports a violation.
+    pub fn check_refinement(&mut self, configuration: &Configuration, is_alone: bool) {
+        (self.mapping, self.checks_only_refinement) = (Some(Box::new(Mapping::new(configuration))), is_alone);
+    }
+
+    pub fn model_steps(&self) -> StepCounts {
+        self.mapping.as_ref().map(|mapping| mapping.counts()).unwrap_or_default()
     }
 
     /// Records that the cluster starts from a backup, and that every member holds it as a durable snapshot.
@@ -146,6 +162,9 @@ impl Ghost {
         self.log.begin(base, Outcome { digest: Batch::noop().digest(), log_time, state_hash });
         self.members.iter_mut().for_each(|member| member.begin(base));
         self.highest_executed = base;
+        if let Some(mapping) = &mut self.mapping {
+            mapping.begin_from_backup(base);
+        }
     }
 
     /// Records that a member has executed the entry at `index` that starts a restored cluster. `first` is the number
@@ -274,6 +293,9 @@ impl Ghost {
         if rolls_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
+            if let Some(mapping) = &mut self.mapping {
+                mapping.on_rollback();
+            }
         }
     }
 
@@ -284,6 +306,9 @@ impl Ghost {
         self.log.forget_all(node);
         let new = self.member(node).with_new_disk();
         *self.member(node) = new;
+        if let Some(mapping) = &mut self.mapping {
+            mapping.on_disk_replaced(node);
+        }
     }
 
     /// Whether a member's disk joined the cluster after the bootstrap.
@@ -294,6 +319,9 @@ impl Ghost {
     /// Records that a member's peers reject it, because it now runs on an old copy of its disk.
     pub fn mark_rejected(&mut self, node: NodeId) {
         self.rejected_members.insert(node);
+        if let Some(mapping) = &mut self.mapping {
+            mapping.on_rejected_copy();
+        }
     }
 
     /// All requests that took effect anywhere, in log order.
@@ -318,6 +346,7 @@ impl Ghost {
             return;
         }
         self.event_count += 1;
+        self.refine(now, node, |mapping| mapping.on_durable(node, fact));
         let result = match *fact {
             Fact::Identity(ref identity) => {
                 let result = self.check_epoch_entry(node, identity);
@@ -351,6 +380,7 @@ impl Ghost {
         if self.rejected_members.contains(node) {
             return;
         }
+        self.refine(now, node, |mapping| mapping.on_restart(node, recovered));
         self.checks.count(Oracle::Recovery);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
             index: Index(index),
@@ -393,6 +423,7 @@ impl Ghost {
             return;
         }
         self.now = now;
+        self.refine(now, node, |mapping| mapping.on_send(node, to, message));
         let result = self.check_message(node, to, message);
         self.record_violation(now, result);
     }
@@ -406,6 +437,9 @@ impl Ghost {
         self.credits.on_request(node, connection, request);
         let (tag, mode) = match &request.body {
             Body::Admin(Admin::ChangeMembers { change, .. }) => {
+                if let Some(mapping) = &mut self.mapping {
+                    mapping.on_change_requested(change);
+                }
                 return self.log.epochs_mut().on_change_requested(change);
             }
             Body::Close { session } => {
@@ -419,12 +453,19 @@ impl Ghost {
         let epoch = self.promised(node).epoch();
         let read = PendingRead { mode, at: self.event_count, executed: self.highest_executed, epoch, accepted };
         self.member(node).volatile.add_read(connection, tag, read);
+        if let Some(mapping) = &mut self.mapping {
+            mapping.on_read(read.at);
+        }
     }
 
     /// Checks a reply that a node sends to a client.
     pub fn on_reply(&mut self, now: Time, node: NodeId, connection: ConnectionId, response: &ClientResponse) {
         if self.rejected_members.contains(node) {
             return;
+        }
+        if let (Some(_), ClientResponse::Read { tag, .. }) = (&self.mapping, response) {
+            let copies = self.member(node).volatile.pending_reads(connection, *tag);
+            self.refine(now, node, |mapping| mapping.on_read_answered(node, &copies));
         }
         let result =
             self.check_reply(node, connection, response).and(self.credits.on_reply(node, connection, response));
@@ -437,6 +478,7 @@ impl Ghost {
             return;
         }
         self.now = now;
+        self.refine(now, node, |mapping| mapping.on_note(node, note));
         let result = self.check_note(now, node, note);
         self.record_violation(now, result);
     }
@@ -445,8 +487,23 @@ impl Ghost {
         &mut self.members[usize::from(node.0)]
     }
 
+    /// Passes an event of `node` to the oracle `refinement`, if that is on.
+    #[inline(always)]
+    fn refine(&mut self, time: Time, node: NodeId, event: impl FnOnce(&mut Mapping) -> Checked) {
+        if let Some(mapping) = &mut self.mapping
+            && self.violation.is_none()
+            && mapping.begin_event(self.event_count)
+        {
+            self.checks.count(Oracle::Refinement);
+            let text = event(mapping).err().map(|problem| format!("{node} {problem}"));
+            self.violation = text.map(|text| Violation { oracle: Oracle::Refinement, time, text });
+        }
+    }
+
     fn record_violation(&mut self, time: Time, result: Result<(), Finding>) {
-        if let Err((oracle, text)) = result {
+        if let Err((oracle, text)) = result
+            && !self.checks_only_refinement
+        {
             self.violation.get_or_insert(Violation { oracle, time, text });
         }
     }

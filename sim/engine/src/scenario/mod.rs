@@ -98,6 +98,26 @@ pub struct Scenario {
     pub liveness: Liveness,
     /// Whether the liveness phase, if there is one, ends with measured failovers and a long time without faults.
     pub has_calm_stretch: bool,
+    pub refinement: Refinement,
+}
+
+/// Whether [`Oracle::Refinement`] checks a run. The setting changes none of the run's events.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refinement {
+    Off,
+    On,
+    /// No other oracle reports a violation. A failed assertion ends the run without one.
+    Only,
+}
+
+impl Refinement {
+    pub fn name(self) -> &'static str {
+        match self {
+            Refinement::Off => "off",
+            Refinement::On => "on",
+            Refinement::Only => "only",
+        }
+    }
 }
 
 /// The expected result of a run.
@@ -369,6 +389,7 @@ impl Default for Scenario {
             run: Span::secs(2),
             liveness: Liveness::Core { nodes: Vec::new(), within: Span::secs(20) },
             has_calm_stretch: false,
+            refinement: Refinement::Off,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! parsed scenario has passed [`super::check`].
 
 use super::{
-    Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Scenario, Trigger,
+    Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Refinement, Scenario, Trigger,
     check::{self, Location},
     event::{EventKind, MessageKind, current_name},
     fields::{Record, Value},
@@ -30,7 +30,7 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 /// All directives: the first words of lines.
-const DIRECTIVES: [&str; 19] = [
+const DIRECTIVES: [&str; 20] = [
     "ios-scenario",
     "expect",
     "cluster",
@@ -50,6 +50,7 @@ const DIRECTIVES: [&str; 19] = [
     "run",
     "liveness",
     "calm",
+    "refinement",
 ];
 
 /// The maximum size of a scenario file in bytes.
@@ -142,6 +143,7 @@ impl Reader {
             "run" => scenario.run = span(rest.next("a length of time")?)?,
             "liveness" => scenario.liveness = liveness(rest)?,
             "calm" => scenario.has_calm_stretch = true,
+            "refinement" => scenario.refinement = refinement(rest.next("off, on or only")?)?,
             _ => unreachable!("every directive is one of the table"),
         }
         Ok(())
@@ -231,6 +233,12 @@ impl<'a> Words<'a> {
             None => Ok(()),
         }
     }
+}
+
+pub fn refinement(name: &str) -> Result<Refinement, String> {
+    let all = [Refinement::Off, Refinement::On, Refinement::Only];
+    let found = all.into_iter().find(|setting| setting.name() == name);
+    found.ok_or_else(|| unknown_word("setting", name, all.map(Refinement::name)))
 }
 
 pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {

@@ -2,7 +2,7 @@
 
 use super::{
     Condition, Delivery, Endpoint, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Operation, Order, Override,
-    Scenario, SyncEffect, Trigger,
+    Refinement, Scenario, SyncEffect, Trigger,
     event::{EventKind, MessageKind},
     fields::Record,
 };
@@ -65,6 +65,9 @@ impl fmt::Display for Scenario {
         }
         if self.has_calm_stretch {
             writeln!(f, "calm")?;
+        }
+        if self.refinement != Refinement::Off {
+            writeln!(f, "refinement {}", self.refinement.name())?;
         }
         Ok(())
     }

@@ -183,7 +183,8 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused(
         "frobnicate",
         "line 2: unknown directive \"frobnicate\"; there are ios-scenario, expect, cluster, seed, network, \
-         client-network, order, disk, processor, clocks, workload, at, when, before, after, set, run, liveness, calm",
+         client-network, order, disk, processor, clocks, workload, at, when, before, after, set, run, liveness, calm, \
+         refinement",
     );
 }
 

@@ -103,7 +103,7 @@ use crate::{
     guard::run_catching_panics,
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
-    scenario::{Action, Condition, Order, Scenario},
+    scenario::{Action, Condition, Order, Refinement, Scenario},
     store_model::StoreModel,
     subject::{AnyService, ServiceUnderTest},
 };
@@ -367,6 +367,10 @@ impl World {
         options.launch = Some(Box::default());
         let machines = self.scenario.cluster.nodes;
         self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
+        if self.scenario.refinement != Refinement::Off && !self.is_recording_only() {
+            let is_alone = self.scenario.refinement == Refinement::Only;
+            self.ghost().check_refinement(&configuration, is_alone);
+        }
         self.budget.reset(&self.scenario);
         self.format(&configuration);
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
@@ -407,11 +411,12 @@ impl World {
                     }
                 }
             }
-            if self.outcome.events > self.events_max() {
-                self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
-            }
             if let Some(violation) = self.ghost.as_ref().and_then(Ghost::violation) {
                 self.outcome.violation = Some(violation.clone());
+            }
+            if self.outcome.events > self.events_max() {
+                self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
+                break;
             }
             let phase = self.phase;
             match phase {
@@ -444,8 +449,10 @@ impl World {
     /// Records a violation, if it is the first.
     #[cold]
     fn report_violation(&mut self, oracle: Oracle, text: String) {
-        let time = self.now();
-        self.outcome.violation.get_or_insert(Violation { oracle, time, text });
+        if self.scenario.refinement != Refinement::Only {
+            let time = self.now();
+            self.outcome.violation.get_or_insert(Violation { oracle, time, text });
+        }
     }
 
     fn ghost(&mut self) -> &mut Ghost {
@@ -467,6 +474,7 @@ impl World {
         outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
         if let Some(ghost) = &self.ghost {
             outcome.checks.add(ghost.checks());
+            outcome.model_steps = ghost.model_steps();
         }
         outcome
     }

@@ -616,3 +616,13 @@ fn lease_of_paused_leader_expires() {
     assert_eq!(outcome.violation, None);
     assert!(outcome.counters.get(Counter::LeaseReads) > 0 && outcome.counters.get(Counter::ReadsAfterLeaseExpiry) > 0);
 }
+
+#[test]
+fn runs_are_runs_of_the_model_and_the_check_does_not_change_them() {
+    for seed in 0..10 {
+        let scenario = generate(Profile::Swarm, seed);
+        let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
+        assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
+        assert!(checked.model_steps.actions["accept"] > 0, "seed {seed}");
+    }
+}

@@ -4,6 +4,7 @@
 mod choice;
 mod durable;
 mod epochs;
+mod refinement;
 
 use super::*;
 use iosdb_core::{

@@ -1,0 +1,82 @@
+//! Phase 1 as actions of the model.
+
+use super::{Action, Checked, Mapping, Member, view_value};
+use iosdb_core::{Batch, Digest, Index, NodeId, View, message::Promise};
+
+impl Mapping {
+    pub(super) fn campaign(&mut self, node: NodeId, view: View) -> Checked {
+        let Member { id: m, durable_promise, .. } = *self.member(node);
+        if self.model.cluster.owner(view) != m {
+            return Err(format!("campaigns for {view}, which its disk does not own in the model"));
+        }
+        if view > durable_promise {
+            return Ok(());
+        }
+        self.accept_up_to(node, view)?;
+        self.model.step(Action::Campaign, &[view_value(view), self.model.cluster.highest_commit_index().0])
+    }
+
+    /// Takes one step for each claim in a piece of a promise.
+    pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> Checked {
+        self.announce(node, promise.view)?;
+        let (m, v) = (self.member(node).id, view_value(promise.view));
+        let compacted = promise.compacted_below.max(self.model.cluster.zero());
+        if compacted > self.model.cluster.zero() && !self.model.holds("compacted", &[m, compacted.0]) {
+            self.model.step(Action::Compact, &[m, compacted.0])?;
+        }
+        for entry in &promise.entries {
+            if entry.committed || entry.unknown.is_some_and(|unknown| unknown.committed) {
+                self.reported_commits.insert((promise.view, entry.index));
+                continue;
+            }
+            let unknown = entry.unknown.map(|unknown| (unknown.view, unknown.digest));
+            for (view, digest) in entry.acceptance().into_iter().chain(unknown) {
+                self.model.step(Action::Report, &[m, v, entry.index.0, view_value(view), digest.0])?;
+            }
+            if let Some((newest, _)) = entry.acceptance().max(unknown).filter(|_| entry.certain || !promise.loss) {
+                self.model.step(Action::ReportNewest, &[m, v, entry.index.0, view_value(newest)])?;
+            }
+        }
+        if promise.loss {
+            return Ok(());
+        }
+        for i in promise.from.max(compacted.next()).0..promise.to.0 {
+            if promise.entries.binary_search_by_key(&i, |entry| entry.index.0).is_err() {
+                self.model.step(Action::ReportEmpty, &[m, v, i])?;
+            }
+        }
+        if promise.to >= promise.end {
+            self.model.step(Action::ReportEnd, &[m, v, promise.end.minus(1).0])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn lead(&mut self, node: NodeId, view: View, recovered: Index) -> Checked {
+        let Member { id: m, commit_index, .. } = *self.member(node);
+        let v = view_value(view);
+        // The candidate's own answer is no message. It is the best answer that the model allows.
+        for i in commit_index.next().0..=recovered.0 {
+            for [_, _, u, ..] in self.model.rows("logged", &[m, i]) {
+                let b = self.model.highest("accepted", &[m, u, i]).expect("each record is an acceptance");
+                self.model.attempt(Action::Report, &[m, v, i, u, b]);
+                self.model.attempt(Action::ReportNewest, &[m, v, i, u]);
+            }
+            self.model.attempt(Action::ReportEmpty, &[m, v, i]);
+        }
+        self.model.attempt(Action::ReportEnd, &[m, v, recovered.0]);
+        self.member(node).reader.begin_view(recovered);
+        self.model.step(Action::Lead, &[v, commit_index.0, recovered.0])
+    }
+
+    /// A no-op in the recovered range either fills a gap, or is the proposal of an earlier view.
+    pub(super) fn pick(&mut self, view: View, index: Index, digest: Digest) -> Checked {
+        let (v, i, b) = (view_value(view), index.0, digest.0);
+        if digest != Batch::noop().digest() {
+            self.model.step(Action::Pick, &[v, i, b])
+        } else if self.model.attempt(Action::Pick, &[v, i, b]) {
+            Ok(())
+        } else {
+            self.model.step(Action::PickNothing, &[v, i])
+        }
+    }
+}

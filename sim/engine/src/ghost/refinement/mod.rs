@@ -1,0 +1,263 @@
+//! The oracle `refinement`: maps the events of a run to actions of the proved model, `sim/proof/protocol.model`.
+//!
+//! The rules are the model's guards. This module only says which action an event is:
+//! - A promise or an acceptance happens when it is durable and the member announces it ([`disk`]).
+//! - Phase 1 is in [`election`], and reads are in [`reads`]. This file has phase 2, commits and epochs.
+//! - Some actions have no event, such as a candidate's answer to itself. They happen whenever their guards allow it.
+//!
+//! The model has no disk that loses data unnoticed, so the check of a run ends when that happens.
+
+mod disk;
+mod election;
+mod model;
+mod reads;
+
+pub use model::action_names;
+
+use iosdb_core::{
+    Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeId, NodeSet, Note, View,
+    message::PeerMessage,
+};
+use iosdb_proof::eval::Value;
+use model::{Action, Model, view_value};
+use reads::{Reader, Round};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An error says what the member does wrong.
+pub type Checked = Result<(), String>;
+
+/// How much of the model some runs have exercised.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StepCounts {
+    /// The number of steps of each action.
+    pub actions: BTreeMap<&'static str, u64>,
+    /// The number of runs, events and reads that the model does not cover, by reason.
+    pub outside: BTreeMap<&'static str, u64>,
+}
+
+impl StepCounts {
+    pub fn merge(&mut self, other: &StepCounts) {
+        for (mine, theirs) in [(&mut self.actions, &other.actions), (&mut self.outside, &other.outside)] {
+            theirs.iter().for_each(|(name, count)| *mine.entry(name).or_default() += count);
+        }
+    }
+}
+
+/// The current disk of a node, and the process that runs on it.
+#[derive(Debug)]
+struct Member {
+    /// The disk's value in the model.
+    id: Value,
+    durable_promise: View,
+    /// Acceptances on the disk that the model has not seen yet.
+    unannounced: BTreeSet<(View, Index, Digest)>,
+    incarnation: Incarnation,
+    /// The promise in memory.
+    promised: View,
+    commit_index: Index,
+    /// Committed batches above the commit index.
+    committed: BTreeMap<Index, Digest>,
+    reader: Reader,
+}
+
+#[derive(Debug)]
+pub struct Mapping {
+    model: Model,
+    members: BTreeMap<NodeId, Member>,
+    /// The nodes whose next start is on a disk that joins the cluster.
+    replaced: NodeSet,
+    /// The indexes that a promise has reported as committed to the candidate of a view.
+    reported_commits: BTreeSet<(View, Index)>,
+    /// The position of a round is its value in the model.
+    rounds: Vec<Round>,
+    /// The ghost's number of the current event.
+    event: u64,
+    /// The event at which the latest read arrived.
+    last_read_at: u64,
+    has_ended: bool,
+    outside: BTreeMap<&'static str, u64>,
+}
+
+impl Mapping {
+    pub fn new(genesis: &Configuration) -> Self {
+        Self {
+            model: Model::new(genesis),
+            members: BTreeMap::new(),
+            replaced: NodeSet::EMPTY,
+            reported_commits: BTreeSet::new(),
+            rounds: Vec::new(),
+            event: 0,
+            last_read_at: 0,
+            has_ended: false,
+            outside: BTreeMap::new(),
+        }
+    }
+
+    pub fn counts(&self) -> StepCounts {
+        StepCounts { outside: self.outside.clone(), ..self.model.counts() }
+    }
+
+    /// Returns whether the run is still within the model's assumptions.
+    pub fn begin_event(&mut self, event: u64) -> bool {
+        self.event = event;
+        if self.has_ended {
+            self.count_outside("events_after_rollback");
+        }
+        !self.has_ended
+    }
+
+    pub fn begin_from_backup(&mut self, base: Index) {
+        self.model.cluster.begin_from_backup(base);
+    }
+
+    pub fn on_change_requested(&mut self, change: &Change) {
+        self.model.cluster.on_change_requested(change);
+    }
+
+    pub fn on_disk_replaced(&mut self, node: NodeId) {
+        self.replaced.insert(node);
+    }
+
+    /// A disk has returned to an earlier state, and nobody can notice.
+    pub fn on_rollback(&mut self) {
+        self.has_ended = true;
+        self.outside.insert("runs_with_rollback", 1);
+    }
+
+    /// A member runs on an old copy of its disk. The ghost passes on none of its events, so it counts as silent.
+    pub fn on_rejected_copy(&mut self) {
+        self.count_outside("rejected_copies");
+    }
+
+    pub fn on_note(&mut self, node: NodeId, note: &Note) -> Checked {
+        let Member { id: m, commit_index, .. } = *self.member(node);
+        match *note {
+            Note::Promised { view } => self.member(node).promised = view,
+            Note::Candidate { view } => self.campaign(node, view)?,
+            Note::Leading { view, recovered } => self.lead(node, view, recovered)?,
+            Note::WindowOpened { view, commit_index } => self.answer_repair(node, view, commit_index)?,
+            Note::Proposed { view, index, digest, recovered } => {
+                self.state_commit_index(node, view, commit_index)?;
+                if recovered {
+                    self.pick(view, index, digest)?;
+                }
+                self.model.step(Action::Propose, &[view_value(view), index.0, digest.0])?;
+            }
+            Note::Accepted { view, .. } => self.announce(node, view)?,
+            Note::Chosen { view, index, digest } => {
+                self.model.step(Action::Count, &[m, view_value(view), index.0, digest.0])?;
+            }
+            Note::Committed { index, digest, how } => self.commit(node, index, digest, how)?,
+            Note::Applied { index, digest, .. } => {
+                // The prefix has this index already. The step checks that the executed batch is the committed one.
+                self.model.step(Action::ExtendPrefix, &[m, index.minus(1).0, index.0, digest.0])?;
+                self.member(node).reader.applied = index;
+            }
+            Note::Restored { index, .. } | Note::Installed { index, .. } => {
+                self.install(node, index)?;
+                self.member(node).reader.applied = index;
+            }
+            Note::Whole => self.model.step(Action::FinishRepair, &[m, commit_index.0])?,
+            Note::Entered { epoch, first } => self.enter(m, epoch, first)?,
+            Note::ReadQueued { index } => self.on_read_queued(node, index)?,
+            Note::QuorumReadConfirmed { high, .. } => self.confirm_quorum_read(node, high)?,
+            Note::LeaseRead { index } => self.on_lease_read(node, index)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub fn on_send(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Checked {
+        match *message {
+            PeerMessage::Promise(ref promise) => self.report(node, promise),
+            PeerMessage::Accept { view, commit_index, .. } => self.state_commit_index(node, view, commit_index),
+            PeerMessage::AcceptDigest(ref accept) => self.state_commit_index(node, accept.view, accept.commit_index),
+            PeerMessage::Delegate { view, index, commit_index, .. } => {
+                self.state_commit_index(node, view, commit_index)?;
+                self.model.step(Action::Delegate, &[view_value(view), index.0])
+            }
+            PeerMessage::Heartbeat { view, commit_index, .. } => {
+                self.state_commit_index(node, view, commit_index)?;
+                self.on_heartbeat(node, view)
+            }
+            PeerMessage::HeartbeatAck { view, .. } => {
+                self.announce(node, view).and_then(|()| self.acknowledge(node, view))
+            }
+            PeerMessage::Entries { nonce: (incarnation, _), leading: Some(ref leading), .. } => {
+                let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
+                asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
+            }
+            PeerMessage::ReadIndex { index: Some(_), .. } => {
+                to.iter().for_each(|follower| self.on_read_index(node, follower));
+                Ok(())
+            }
+            PeerMessage::HighWaterAsk { nonce } => self.begin_quorum_read(node, Some(nonce)),
+            PeerMessage::HighWater { nonce, high, .. } => {
+                to.iter().try_for_each(|asker| self.report_high_water(node, asker, nonce, high))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Raises the commit index of a view to what its leader relies on. A delegate only repeats the leader.
+    fn state_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
+        if node != view.node {
+            return Ok(());
+        }
+        let v = view_value(view);
+        let stated = self.model.highest("commit_index", &[v]).unwrap_or(self.model.cluster.zero().0);
+        (stated..commit_index.0).try_for_each(|c| self.model.step(Action::RaiseCommitIndex, &[v, c, c + 1]))
+    }
+
+    fn commit(&mut self, node: NodeId, index: Index, digest: Digest, how: Learned) -> Checked {
+        let Member { id: m, promised, .. } = *self.member(node);
+        let (v, i, b) = (view_value(promised), index.0, digest.0);
+        let is_reported =
+            || self.reported_commits.contains(&(promised, index)) || self.model.holds("committed", &[m, i]);
+        match how {
+            Learned::Counted | Learned::Chosen => self.model.step(Action::CommitChosen, &[m, i, b])?,
+            Learned::CommitIndex => self.model.step(Action::CommitByIndex, &[m, v, i, b])?,
+            Learned::Implied => self.model.step(Action::CommitImplied, &[m, v, i, b])?,
+            Learned::Recovered if !is_reported() => {
+                self.model.step(Action::Pick, &[v, i, b])?;
+                self.model.step(Action::CommitRecovered, &[v, i, b])?;
+            }
+            Learned::Recovered | Learned::Fetched | Learned::Journal => self.model.step(Action::Fetch, &[m, i, b])?,
+        }
+        self.member(node).committed.insert(index, digest);
+        self.extend_prefix(node)
+    }
+
+    fn extend_prefix(&mut self, node: NodeId) -> Checked {
+        loop {
+            let member = self.member(node);
+            let (m, index) = (member.id, member.commit_index.next());
+            let Some(digest) = member.committed.remove(&index) else { return Ok(()) };
+            member.commit_index = index;
+            self.model.step(Action::ExtendPrefix, &[m, index.0 - 1, index.0, digest.0])?;
+            self.model.cluster.on_commit_index(index, digest);
+        }
+    }
+
+    /// The member has a snapshot, from a peer or from an earlier incarnation.
+    fn install(&mut self, node: NodeId, index: Index) -> Checked {
+        let Member { id: m, commit_index, .. } = *self.member(node);
+        if index > commit_index {
+            self.model.step(Action::Install, &[m, index.0])?;
+            self.member(node).commit_index = index;
+        }
+        self.extend_prefix(node)
+    }
+
+    fn enter(&mut self, m: Value, epoch: Epoch, first: Index) -> Checked {
+        self.model.step(Action::Enter, &[m, epoch.0.into(), first.minus(1).0, first.0])
+    }
+
+    fn member(&mut self, node: NodeId) -> &mut Member {
+        self.members.get_mut(&node).expect("a node starts before its other events")
+    }
+
+    fn count_outside(&mut self, reason: &'static str) {
+        *self.outside.entry(reason).or_default() += 1;
+    }
+}

@@ -1,0 +1,315 @@
+//! The proved model in one run: its state, the values of its sorts, and the meaning of its fixed symbols.
+
+use super::{Checked, StepCounts};
+use crate::ghost::epochs::Epochs;
+use iosdb_core::{
+    Change, Configuration, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
+};
+use iosdb_proof::{
+    eval::{Interpretation, Program, Row, State, Value},
+    model::{SortId, SymbolId},
+};
+use std::{collections::BTreeMap, sync::LazyLock};
+
+macro_rules! actions {
+    ($($name:ident = $signature:literal,)*) => {
+        #[derive(Clone, Copy, Debug)]
+        pub enum Action { $($name,)* }
+        const SIGNATURES: &[&str] = &[$($signature,)*];
+    };
+}
+
+// No event shows the parameters that are written as `_`, so the evaluator searches them.
+actions! {
+    Campaign = "campaign(v, k)",
+    Promise = "promise(m, v)",
+    Report = "report(m, v, i, u, b)",
+    ReportNewest = "report_newest(m, v, i, u)",
+    ReportEmpty = "report_empty(m, v, i)",
+    ReportEnd = "report_end(m, v, h)",
+    Lead = "lead(v, c, h)",
+    Pick = "pick(v, i, _, b)",
+    PickNothing = "pick_nothing(v, i)",
+    Propose = "propose(v, j, b)",
+    Delegate = "delegate(v, i)",
+    Accept = "accept(m, v, i, b)",
+    Count = "count(n, v, i, b)",
+    CommitChosen = "commit_chosen(m, _, i, _, b)",
+    CommitByIndex = "commit_by_index(m, v, i, b)",
+    CommitImplied = "commit_implied(m, v, i, b, _)",
+    CommitRecovered = "commit_recovered(v, i, b)",
+    Fetch = "fetch(m, _, i, b)",
+    ExtendPrefix = "extend_prefix(m, c, i, b)",
+    RaiseCommitIndex = "raise_commit_index(v, c, i)",
+    Install = "install(m, _, c)",
+    Compact = "compact(m, c)",
+    RestartIncomplete = "restart_incomplete(m)",
+    LoseRecord = "lose_record(m, i, u)",
+    AnswerRepair = "answer_repair(m, v, c)",
+    SetRepairTarget = "set_repair_target(m, v, c, k)",
+    FinishRepair = "finish_repair(m, c)",
+    Enter = "enter(m, f, k, j)",
+    BeginRead = "begin_read(r)",
+    NoteReadIndex = "note_read_index(r, v, h, j)",
+    Acknowledge = "acknowledge(r, m, v)",
+    ConfirmLeaderRead = "confirm_leader_read(r, v, _)",
+    ReportHighWater = "report_high_water(r, m, h)",
+    RaiseHighWater = "raise_high_water(r, m, _, h)",
+    ConfirmQuorumRead = "confirm_quorum_read(r, n, e, h)",
+    AnswerRead = "answer_read(r, m, _, c, j)",
+}
+
+static PROGRAM: LazyLock<Program> = LazyLock::new(|| {
+    let model = iosdb_proof::parser::parse(iosdb_proof::PROTOCOL);
+    model.and_then(|model| Program::new(model, SIGNATURES)).expect("the signatures are those of the model")
+});
+
+pub fn action_names() -> impl Iterator<Item = &'static str> {
+    (0..SIGNATURES.len()).map(|action| PROGRAM.signature(action).0)
+}
+
+/// The value of a view is its round and its node. That of a member is the number of its disk and its node.
+const NODE_LIMIT: Value = NodeId::LIMIT as Value;
+
+pub fn view_value(view: View) -> Value {
+    view.round * NODE_LIMIT + Value::from(view.node.0)
+}
+
+fn node_of(value: Value) -> NodeId {
+    NodeId((value % NODE_LIMIT) as u8)
+}
+
+fn view_of(value: Value) -> View {
+    View { round: value / NODE_LIMIT, node: node_of(value) }
+}
+
+/// The owner of a view whose node has no vote in the view's epoch.
+const NOBODY: Value = Value::MAX;
+
+/// A minimal quorum. Larger ones would change no guard.
+#[derive(Debug)]
+struct Quorum {
+    epoch: Value,
+    phase: u8,
+    nodes: NodeSet,
+}
+
+#[derive(Debug)]
+struct Voters {
+    window: u64,
+    /// The member that votes for each node.
+    members: [Value; NODE_LIMIT as usize],
+}
+
+type Meaning = fn(&Cluster, &Row) -> Value;
+
+fn meaning(symbol: &str) -> Meaning {
+    match symbol {
+        "owner" => |cluster, &[v, ..]| cluster.owner(view_of(v)),
+        "epoch_of" => |_, &[v, ..]| view_of(v).epoch().0.into(),
+        "phase1" => |cluster, &[q, e, ..]| cluster.is_quorum(q, e, 1).into(),
+        "phase2" => |cluster, &[q, e, ..]| cluster.is_quorum(q, e, 2).into(),
+        "in" => |cluster, &[m, q, ..]| {
+            let Quorum { epoch, nodes, .. } = cluster.quorums[q as usize];
+            (nodes.contains(node_of(m)) && cluster.voter(epoch, node_of(m)) == m).into()
+        },
+        "is_change" => |cluster, &[b, e, ..]| {
+            cluster.epochs.begun_by(Digest(b)).is_some_and(|epoch| Value::from(epoch.0) == e + 1).into()
+        },
+        "zero" => |cluster, _| cluster.zero().0,
+        "next" => |_, &[i, j, ..]| (j == i + 1).into(),
+        "in_window" => |cluster, &[e, i, j, ..]| (j <= i + cluster.window(e)).into(),
+        "window_apart" => |cluster, &[e, i, j, ..]| (j >= i + cluster.window(e)).into(),
+        _ => panic!("the symbol {symbol} has no meaning in the simulator"),
+    }
+}
+
+/// The fixed part of the model. A run reveals it bit by bit, and never changes what it has revealed.
+#[derive(Debug)]
+pub struct Cluster {
+    /// One for each fixed symbol.
+    meanings: Vec<Option<Meaning>>,
+    epochs: Epochs,
+    voters: Vec<Voters>,
+    quorums: Vec<Quorum>,
+    disks: BTreeMap<(NodeId, DiskNonce), Value>,
+    members: Vec<Value>,
+    /// From `zero` to the highest commit index. No action enumerates higher ones.
+    indexes: Vec<Value>,
+    /// The positions in `quorums`.
+    quorum_values: Vec<Value>,
+    /// Up to the highest epoch that an operator has asked for.
+    epoch_values: Vec<Value>,
+}
+
+impl Interpretation for Cluster {
+    fn apply(&self, symbol: SymbolId, arguments: &Row) -> Value {
+        self.meanings[symbol].expect("the symbol is fixed")(self, arguments)
+    }
+
+    fn values(&self, sort: SortId) -> &[Value] {
+        match PROGRAM.model().sorts[sort].name.as_str() {
+            "member" => &self.members,
+            "quorum" => &self.quorum_values,
+            "epoch" => &self.epoch_values,
+            "index" => &self.indexes,
+            other => panic!("a guard enumerates the sort {other}"),
+        }
+    }
+}
+
+impl Cluster {
+    fn new(genesis: &Configuration) -> Self {
+        let symbols = PROGRAM.model().symbols.iter();
+        let mut cluster = Self {
+            meanings: symbols.map(|symbol| (!symbol.is_state).then(|| meaning(&symbol.name))).collect(),
+            epochs: Epochs::new(genesis),
+            voters: Vec::new(),
+            quorums: Vec::new(),
+            disks: BTreeMap::new(),
+            members: genesis.members().iter().map(|node| node.0.into()).collect(),
+            indexes: vec![0],
+            quorum_values: Vec::new(),
+            epoch_values: vec![0],
+        };
+        cluster.add_last_epoch();
+        cluster
+    }
+
+    pub fn begin_from_backup(&mut self, base: Index) {
+        self.indexes = vec![base.0];
+    }
+
+    pub fn zero(&self) -> Index {
+        Index(self.indexes[0])
+    }
+
+    pub fn highest_commit_index(&self) -> Index {
+        self.zero().plus(self.indexes.len() as u64 - 1)
+    }
+
+    pub fn on_change_requested(&mut self, change: &Change) {
+        self.epochs.on_change_requested(change);
+        self.epoch_values.extend(self.epoch_values.len() as Value..=change.epoch.0.into());
+    }
+
+    /// Called when a member's commit index reaches this batch, which may reveal the next epoch.
+    pub fn on_commit_index(&mut self, index: Index, digest: Digest) {
+        if index > self.highest_commit_index() {
+            self.indexes.push(index.0);
+            self.epochs.on_chosen(index, digest);
+            if self.epochs.last() == Epoch(self.voters.len() as u32) {
+                self.add_last_epoch();
+            }
+        }
+    }
+
+    fn add_last_epoch(&mut self) {
+        let (epoch, range) = (self.voters.len() as Value, self.epochs.last_range().clone());
+        let mut members = [NOBODY; _];
+        for (position, node) in range.draft.members.iter().enumerate() {
+            let disk = range.disks.get(position);
+            members[usize::from(node.0)] = disk.map_or(node.0.into(), |disk| self.member(*node, *disk));
+        }
+        self.voters.push(Voters { window: range.draft.window, members });
+        let all: NodeSet = range.draft.members.iter().copied().collect();
+        for phase in [1, 2] {
+            let holds = |nodes| if phase == 1 { range.quorums.phase1(nodes) } else { range.quorums.phase2(nodes) };
+            let minimal = all.subsets().filter(|set| holds(*set) && set.iter().all(|node| !holds(set.without(node))));
+            self.quorums.extend(minimal.map(|nodes| Quorum { epoch, phase, nodes }));
+        }
+        self.quorum_values = (0..self.quorums.len() as Value).collect();
+    }
+
+    /// The proof assumes that an epoch has the same configuration at all members.
+    pub fn agrees_with(&self, epoch: Epoch, entered: &EnteredEpoch) -> bool {
+        self.epochs.range_of(epoch).is_ok_and(|range| range.draft == entered.draft && range.disks == entered.disks)
+    }
+
+    /// The value of a disk.
+    pub fn member(&mut self, node: NodeId, disk: DiskNonce) -> Value {
+        let known = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
+        let member = *self.disks.entry((node, disk)).or_insert(known * NODE_LIMIT + Value::from(node.0));
+        if !self.members.contains(&member) {
+            self.members.push(member);
+        }
+        member
+    }
+
+    pub fn owner(&self, view: View) -> Value {
+        self.voter(view.epoch().0.into(), view.node)
+    }
+
+    pub fn window(&self, epoch: Value) -> u64 {
+        self.voters[epoch as usize].window
+    }
+
+    fn voter(&self, epoch: Value, node: NodeId) -> Value {
+        self.voters.get(epoch as usize).map_or(NOBODY, |voters| voters.members[usize::from(node.0)])
+    }
+
+    fn is_quorum(&self, quorum: Value, epoch: Value, phase: u8) -> bool {
+        let quorum = &self.quorums[quorum as usize];
+        (quorum.epoch, quorum.phase) == (epoch, phase)
+    }
+}
+
+/// Only actions whose guards hold change the state. So a mistake in the mapping cannot make it unreachable.
+#[derive(Debug)]
+pub struct Model {
+    pub cluster: Cluster,
+    state: State<'static>,
+    counts: [u64; SIGNATURES.len()],
+}
+
+impl Model {
+    pub fn new(genesis: &Configuration) -> Self {
+        Self { cluster: Cluster::new(genesis), state: State::initial(&PROGRAM), counts: [0; _] }
+    }
+
+    /// Performs an action that a member has visibly taken.
+    pub fn step(&mut self, action: Action, arguments: &[Value]) -> Checked {
+        self.perform(action, arguments).map_err(|guard| {
+            let (name, parameters) = PROGRAM.signature(action as usize);
+            let variables = parameters.iter().map(|parameter| &PROGRAM.model().variables[*parameter]);
+            let texts = variables.zip(arguments).map(|(it, value)| format!("{}={}", it.name, text(it.sort, *value)));
+            format!("breaks the guard {name}.{guard} of the model ({})", texts.collect::<Vec<_>>().join(", "))
+        })
+    }
+
+    /// Performs an action that no event shows, if its guards hold. Otherwise the step that relies on it fails.
+    pub fn attempt(&mut self, action: Action, arguments: &[Value]) -> bool {
+        self.perform(action, arguments).is_ok()
+    }
+
+    fn perform(&mut self, action: Action, arguments: &[Value]) -> Result<(), &'static str> {
+        self.state.step(&self.cluster, action as usize, arguments).map(|()| self.counts[action as usize] += 1)
+    }
+
+    /// The rows of a relation that begin with `prefix`, in ascending order.
+    pub fn rows(&self, relation: &str, prefix: &[Value]) -> Vec<Row> {
+        self.state.rows(relation, prefix).collect()
+    }
+
+    /// The highest value that follows `prefix` in a relation.
+    pub fn highest(&self, relation: &str, prefix: &[Value]) -> Option<Value> {
+        self.state.rows(relation, prefix).next_back().map(|row| row[prefix.len()])
+    }
+
+    pub fn holds(&self, relation: &str, arguments: &[Value]) -> bool {
+        self.state.rows(relation, arguments).next().is_some()
+    }
+
+    pub fn counts(&self) -> StepCounts {
+        StepCounts { actions: action_names().zip(self.counts).collect(), ..StepCounts::default() }
+    }
+}
+
+fn text(sort: SortId, value: Value) -> String {
+    match PROGRAM.model().sorts[sort].name.as_str() {
+        "member" => node_of(value).to_string(),
+        "view" => view_of(value).to_string(),
+        "batch" => Digest(value).to_string(),
+        _ => value.to_string(),
+    }
+}

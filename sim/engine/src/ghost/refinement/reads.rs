@@ -1,0 +1,178 @@
+//! Linearizable reads as actions of the model.
+//!
+//! A read of the model is a *round*: a heartbeat round of a leader, or the question of a quorum read. A client's read
+//! may rely on a round that began after it arrived, because such a round must see everything that the read must see.
+
+use super::{Action, Checked, Mapping, Member, Model, view_value};
+use crate::ghost::member::PendingRead;
+use iosdb_core::{Epoch, Incarnation, Index, NodeId, View, message::ReadMode};
+use iosdb_proof::eval::Value;
+use std::{collections::BTreeMap, mem};
+
+type Nonce = (Incarnation, u64);
+
+#[derive(Debug)]
+pub struct Round {
+    node: NodeId,
+    began_at: u64,
+}
+
+/// The reads of one incarnation. All times are numbers of events.
+#[derive(Debug, Default)]
+pub struct Reader {
+    pub applied: Index,
+    /// When this member, or a leader that sent it a read index, last relied on a lease.
+    lease_used_at: u64,
+    /// When each leader last sent a read index to this member.
+    read_index_at: BTreeMap<NodeId, u64>,
+    quorum_read: Option<QuorumRead>,
+    /// The end of the recovered range in the last view that this member led.
+    recovered: Index,
+    /// The unconfirmed rounds of that view.
+    unconfirmed: Vec<Value>,
+    last_round_at: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct QuorumRead {
+    round: Value,
+    epoch: Epoch,
+    /// `None` in a cluster of one member, which sends no question.
+    nonce: Option<Nonce>,
+}
+
+impl Reader {
+    pub fn begin_view(&mut self, recovered: Index) {
+        (self.recovered, self.unconfirmed, self.last_round_at) = (recovered, Vec::new(), 0);
+    }
+}
+
+impl Mapping {
+    pub fn on_read(&mut self, event: u64) {
+        self.last_read_at = event;
+    }
+
+    fn begin_round(&mut self, node: NodeId) -> Result<Value, String> {
+        let r = self.rounds.len() as Value;
+        self.rounds.push(Round { node, began_at: self.event });
+        self.model.step(Action::BeginRead, &[r]).map(|()| r)
+    }
+
+    fn note_read_index(&mut self, node: NodeId, index: Index) -> Result<Value, String> {
+        let (r, view) = (self.begin_round(node)?, self.member(node).promised);
+        self.model.step(Action::NoteReadIndex, &[r, view_value(view), index.0, index.0 + 1]).map(|()| r)
+    }
+
+    /// The leader begins a round for its own reads.
+    pub(super) fn on_read_queued(&mut self, node: NodeId, index: Index) -> Checked {
+        let (r, view) = (self.note_read_index(node, index)?, self.member(node).promised);
+        self.await_acknowledgements(view, r)
+    }
+
+    /// The model has no lease that could confirm this round, but the rules for its index apply.
+    pub(super) fn on_lease_read(&mut self, node: NodeId, index: Index) -> Checked {
+        self.member(node).reader.lease_used_at = self.event;
+        self.note_read_index(node, index).map(drop)
+    }
+
+    /// Any heartbeat may confirm reads of followers. No event shows its index, so it gets the lowest that is allowed.
+    pub(super) fn on_heartbeat(&mut self, node: NodeId, view: View) -> Checked {
+        let Member { commit_index, reader: Reader { recovered, last_round_at, .. }, .. } = *self.member(node);
+        if self.last_read_at <= last_round_at {
+            return Ok(());
+        }
+        let (r, v, lowest) = (self.begin_round(node)?, view_value(view), commit_index.max(recovered).0);
+        let highest = self.model.highest("proposed", &[v]).unwrap_or(0).max(lowest);
+        if (lowest..=highest).any(|h| self.model.attempt(Action::NoteReadIndex, &[r, v, h, h + 1])) {
+            self.await_acknowledgements(view, r)?;
+        }
+        Ok(())
+    }
+
+    fn await_acknowledgements(&mut self, view: View, round: Value) -> Checked {
+        self.member(view.node).reader.last_round_at = self.event;
+        self.member(view.node).reader.unconfirmed.push(round);
+        self.acknowledge(view.node, view)
+    }
+
+    pub(super) fn acknowledge(&mut self, node: NodeId, view: View) -> Checked {
+        let (m, v) = (self.member(node).id, view_value(view));
+        for r in mem::take(&mut self.member(view.node).reader.unconfirmed) {
+            if !self.model.holds("acknowledged", &[r, m, v]) {
+                self.model.step(Action::Acknowledge, &[r, m, v])?;
+                if self.model.attempt(Action::ConfirmLeaderRead, &[r, v]) {
+                    continue;
+                }
+            }
+            self.member(view.node).reader.unconfirmed.push(r);
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId) {
+        let (event, lease_used_at) = (self.event, self.member(leader).reader.lease_used_at);
+        let reader = &mut self.member(follower).reader;
+        reader.read_index_at.insert(leader, event);
+        reader.lease_used_at = reader.lease_used_at.max(lease_used_at);
+    }
+
+    /// Does nothing if the member repeats its question.
+    pub(super) fn begin_quorum_read(&mut self, node: NodeId, nonce: Option<Nonce>) -> Checked {
+        let Member { id: m, promised, commit_index, reader: Reader { quorum_read, .. }, .. } = *self.member(node);
+        if quorum_read.is_none_or(|read| read.nonce != nonce) {
+            let round = self.begin_round(node)?;
+            self.member(node).reader.quorum_read = Some(QuorumRead { round, epoch: promised.epoch(), nonce });
+            let high = self.model.highest("logged", &[m]).unwrap_or(0).max(commit_index.0);
+            self.model.attempt(Action::ReportHighWater, &[round, m, high]);
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_high_water(&mut self, node: NodeId, asker: NodeId, nonce: Nonce, high: Index) -> Checked {
+        let m = self.member(node).id;
+        let read = self.member(asker).reader.quorum_read.filter(|read| read.nonce == Some(nonce));
+        read.map_or(Ok(()), |read| self.model.step(Action::ReportHighWater, &[read.round, m, high.0]))
+    }
+
+    pub(super) fn confirm_quorum_read(&mut self, node: NodeId, high: Index) -> Checked {
+        let Member { id: n, promised, reader: Reader { quorum_read, .. }, .. } = *self.member(node);
+        if quorum_read.is_none_or(|read| read.epoch != promised.epoch()) {
+            self.begin_quorum_read(node, None)?;
+        }
+        let QuorumRead { round, epoch, .. } = self.member(node).reader.quorum_read.take().expect("it has begun");
+        for [_, m, ..] in self.model.rows("high_water", &[round]) {
+            self.model.attempt(Action::RaiseHighWater, &[round, m, high.0]);
+        }
+        self.model.step(Action::ConfirmQuorumRead, &[round, n, epoch.0.into(), high.0])
+    }
+
+    /// The answer may belong to any of the `copies` that the client has sent. The oldest comes first.
+    pub fn on_read_answered(&mut self, node: NodeId, copies: &[PendingRead]) -> Checked {
+        if copies.iter().any(|read| read.mode == ReadMode::Stale) {
+            self.count_outside("stale_reads");
+            return Ok(());
+        }
+        let arrived_at = copies.first().map_or(self.event, |read| read.at);
+        let Member { id: m, reader, .. } = &self.members[&node];
+        // The model's answer is the moment at which the read's index is applied. The member may evaluate the read
+        // later, even in the next epoch. It then sees more of the log, never less.
+        let arguments = |model: &Model, round: usize| {
+            let confirmed = model.rows("confirmed", &[round as Value]);
+            let c = confirmed.iter().map(|[_, _, h, ..]| *h).fold(reader.applied.0, Value::min);
+            [round as Value, *m, c, c + 1]
+        };
+        let is_known =
+            |round: &Round| round.node == node || reader.read_index_at.get(&round.node) >= Some(&round.began_at);
+        let first = self.rounds.partition_point(|round| round.began_at < arrived_at);
+        let mut usable = (first..self.rounds.len()).filter(|round| is_known(&self.rounds[*round]));
+        if usable.clone().any(|round| self.model.attempt(Action::AnswerRead, &arguments(&self.model, round))) {
+            return Ok(());
+        }
+        if reader.lease_used_at >= arrived_at {
+            self.count_outside("lease_reads");
+            return Ok(());
+        }
+        // This step fails, and names the guard.
+        self.model.step(Action::AnswerRead, &arguments(&self.model, usable.next().unwrap_or(self.rounds.len())))
+    }
+}

@@ -1,0 +1,129 @@
+//! Tests of the oracle `refinement`, with all other oracles off.
+
+use super::*;
+
+const FIRST: View = View { round: 1, node: N0 };
+const SECOND: View = View { round: 2, node: N2 };
+
+impl Fixture {
+    /// n0 leads `FIRST`, and has proposed and accepted batch 1 at index 1.
+    fn with_model() -> Fixture {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        let configuration = Configuration::new(test.ghost.epochs().last_range().draft.clone()).unwrap();
+        test.ghost.check_refinement(&configuration, true);
+        for node in [N0, N1, N2] {
+            test.starts_empty(node, View::ZERO, false);
+        }
+        test.wins(FIRST, Vec::new());
+        test.proposes(FIRST, 1, 1);
+        test.votes(N0, true);
+        test.assert_ok();
+        test
+    }
+
+    fn starts_empty(&mut self, node: NodeId, promised: View, loss: bool) {
+        let recovered = Recovered {
+            identity: identity(node, promised, 1),
+            base: Index::ZERO,
+            snapshot: None,
+            evicted: Vec::new(),
+            entries: Vec::new(),
+            commit_index: Index::ZERO,
+            loss,
+            divergence: None,
+        };
+        self.ghost.on_restart(self.now, node, &recovered);
+    }
+
+    /// The owner of `view` leads with a promise of n1 that has these entries.
+    fn wins(&mut self, view: View, entries: Vec<PromiseEntry>) {
+        let recovered = Index(entries.len() as u64);
+        self.note(view.node, Note::Promised { view });
+        self.stores_identity(view.node, view, 1);
+        self.note(view.node, Note::Candidate { view });
+        self.stores_identity(N1, view, 1);
+        let promise = Promise { to: recovered.next(), end: recovered.next(), ..promise(view, entries) };
+        self.sends(N1, PeerMessage::Promise(Box::new(promise)));
+        self.note(view.node, Note::Leading { view, recovered });
+    }
+
+    fn votes(&mut self, node: NodeId, is_durable: bool) {
+        if is_durable {
+            self.stores(node, FIRST, 1, 1);
+        }
+        self.note(node, Note::Accepted { view: FIRST, index: Index(1), digest: digest(1) });
+    }
+
+    fn assert_broken_guard(&self, guard: Option<&str>) {
+        guard.map_or_else(|| self.assert_ok(), |guard| self.assert_violation(Oracle::Refinement, guard));
+    }
+}
+
+#[test]
+fn only_durable_acceptances_count() {
+    for (is_durable, guard) in [(true, None), (false, Some("n0 breaks the guard count.quorum_accepted"))] {
+        let mut test = Fixture::with_model();
+        test.votes(N1, is_durable);
+        test.note(N0, Note::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.commits(N0, 1, 1);
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn a_new_leader_must_learn_and_repeat_an_accepted_batch() {
+    let reported = || vec![entry(1, Some((FIRST, 1)))];
+    for (entries, digest, guard) in [
+        (reported(), digest(1), None),
+        (reported(), digest(2), Some("pick.was_reported")),
+        (reported(), Batch::noop().digest(), Some("pick_nothing.nothing_hidden")),
+        (Vec::new(), digest(1), Some("report_end.no_record")),
+    ] {
+        let mut test = Fixture::with_model();
+        test.votes(N1, true);
+        test.wins(SECOND, entries);
+        test.note(N2, Note::Proposed { view: SECOND, index: Index(1), digest, recovered: true });
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn a_restart_must_keep_its_promise_and_notice_lost_records() {
+    for (promised, loss, guard) in [
+        (FIRST, true, None),
+        (FIRST, false, Some("lose_record.is_noticed")),
+        (View::ZERO, true, Some("promise.no_higher_promise")),
+    ] {
+        let mut test = Fixture::with_model();
+        test.starts_empty(N0, promised, loss);
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn a_read_needs_a_round_that_began_after_it() {
+    for (has_new_round, guard) in [(true, None), (false, Some("answer_read.waited"))] {
+        let mut test = Fixture::with_model();
+        test.note(N0, Note::ReadQueued { index: Index::ZERO });
+        let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
+        test.ghost.on_request(N0, ConnectionId(0), &read);
+        if has_new_round {
+            test.note(N0, Note::ReadQueued { index: Index::ZERO });
+        }
+        test.sends(N1, PeerMessage::HeartbeatAck { view: FIRST, round: 2, incomplete_until: None, checkpoint: None });
+        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn an_unnoticed_rollback_ends_the_check_and_is_counted() {
+    let mut test = Fixture::with_model();
+    test.ghost.save_rollback_point(N1);
+    test.votes(N1, true);
+    test.ghost.resolve_rollback(N1, true);
+    test.starts_empty(N1, FIRST, false);
+    test.assert_ok();
+    assert_eq!(test.ghost.model_steps().outside, [("events_after_rollback", 1), ("runs_with_rollback", 1)].into());
+}
