@@ -2,6 +2,7 @@
 
 use crate::planted::{self, Bench, Spec, Tree, Trial};
 use clap::Args;
+use iosdb_sim::Oracle;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
@@ -20,6 +21,9 @@ pub struct PlantedArgs {
     /// Search for the bugs with `sim explore --gate` instead of seeds
     #[arg(long, conflicts_with_all = ["table", "keep"])]
     explore: bool,
+    /// Search with only the oracle `refinement`; without names, for all bugs that break a rule of the proved model
+    #[arg(long, conflicts_with_all = ["table", "keep", "explore"])]
+    refinement: bool,
     /// Leave the last bug in the copy for inspection
     #[arg(long)]
     keep: bool,
@@ -37,7 +41,10 @@ pub struct PlantedArgs {
 /// Plants one bug after the other. Returns whether every bug was found and no harmless change caused a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
-    let specs = planted::load(&args.dir, root, &args.names)?;
+    let mut specs = planted::load(&args.dir, root, &args.names)?;
+    if args.refinement && args.names.is_empty() {
+        specs.retain(|spec| spec.refinement);
+    }
     if args.check {
         print(&format!("{} bugs can be planted\n", specs.len()));
         return Ok(true);
@@ -47,8 +54,9 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         _ => specs,
     };
     let bench = Bench::new(Tree::new(root, &args.scratch)?, cargo());
-    if args.explore {
-        let all_passed = explore(&bench, root, &specs, print);
+    if args.explore || args.refinement {
+        let search = if args.explore { Bench::explore } else { Bench::check_refinement };
+        let all_passed = search_each(&specs, |spec| search(&bench, root, spec), print);
         bench.clean()?;
         return all_passed;
     }
@@ -64,14 +72,17 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     Ok(trials.iter().all(|trial| trial.error().is_none()))
 }
 
-/// Runs the exploration for each spec. Returns whether every bug was found and no harmless change caused a violation.
-fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
+/// Runs a search for each spec. Returns whether every bug was found and no harmless change caused a violation.
+fn search_each(
+    specs: &[Spec],
+    search: impl Fn(&Spec) -> Result<Option<(Oracle, PathBuf)>, String>,
+    print: &dyn Fn(&str),
+) -> Result<bool, String> {
     let mut all_passed = true;
     for spec in specs {
-        let found = bench.explore(root, spec)?;
+        let found = search(spec)?;
         all_passed &= found.is_some() != spec.harmless;
-        let text =
-            found.map_or("nothing found".to_string(), |(oracle, steps)| format!("{oracle}, {}", steps.display()));
+        let text = found.map_or("nothing found".to_string(), |(oracle, file)| format!("{oracle}, {}", file.display()));
         print(&format!("{}: {text}\n", spec.name));
     }
     Ok(all_passed)

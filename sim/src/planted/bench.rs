@@ -9,7 +9,7 @@ use iosdb_sim::{
     Oracle, Trail,
     internals::{
         Profile,
-        scenario::Expect,
+        scenario::{Expect, Refinement},
         sweep::{Shard, Sweep},
         world::World,
     },
@@ -92,7 +92,13 @@ impl Bench {
         let mut results = Vec::new();
         for first_seed in FIRST_SEEDS {
             let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
-            let result = campaign(&simulator, first_seed..first_seed + spec.seeds, &out_dir, figures.as_deref())?;
+            let result = campaign(
+                &simulator,
+                first_seed..first_seed + spec.seeds,
+                Refinement::Off,
+                &out_dir,
+                figures.as_deref(),
+            )?;
             // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
             // trial.
             let trial_failed = result.caught.is_some() == spec.harmless;
@@ -130,6 +136,16 @@ impl Bench {
             }
             _ => Err(format!("the search fails: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
         }
+    }
+
+    /// Plants the bug of a spec, builds the simulator, and runs one campaign with only the oracle `refinement`. Returns
+    /// that oracle and the scenario file, if there is a violation.
+    pub fn check_refinement(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
+        self.tree.update(&spec.apply(root)?)?;
+        let out_dir = self.tree.scratch().join("found").join(&spec.name);
+        let result = campaign(&self.build()?, 0..spec.seeds, Refinement::Only, &out_dir, None)?;
+        let caught = result.caught.filter(|(oracle, _)| oracle == Oracle::Refinement.name());
+        Ok(caught.map(|(_, scenario)| (Oracle::Refinement, scenario)))
     }
 
     /// Removes the last planted bug.
@@ -183,6 +199,7 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
 fn campaign(
     simulator: &Path,
     seeds: std::ops::Range<u64>,
+    refinement: Refinement,
     out_dir: &Path,
     figures: Option<&Path>,
 ) -> Result<CampaignResult, String> {
@@ -199,6 +216,7 @@ fn campaign(
             "--no-shrink",
             "--json",
         ])
+        .args(["--refinement", refinement.name()])
         .arg("--out")
         .arg(out_dir)
         .stdout(fs::File::create(&report).map_err(io_error)?)
@@ -280,6 +298,7 @@ pub(super) mod tests {
             history: "A | family.".into(),
             harmless: oracles.is_empty(),
             oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
+            refinement: false,
             seeds: 100,
             edits: Vec::new(),
         };

@@ -33,6 +33,9 @@ pub struct Spec {
     /// Names of the oracles that are allowed to find the bug first, or [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
+    /// Whether the bug breaks a rule of the proved model, so that the oracle `refinement` alone must find it.
+    #[serde(default)]
+    pub refinement: bool,
     /// A campaign must find the bug within this many seeds.
     pub seeds: u64,
     #[serde(rename = "edit")]
