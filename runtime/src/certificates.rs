@@ -20,7 +20,7 @@ impl PortCertificates {
         self.statuses().map(|status| status.reload_failures).sum()
     }
 
-    /// The dates of the certificate that expires first, and the problems of any.
+    /// Reports the validity period of the certificate that expires first, and problems with any of the certificates.
     pub(crate) fn report(&self) -> Option<Certificate> {
         let all: Vec<TlsStatus> = self.statuses().collect();
         let first_to_expire = all.iter().min_by_key(|status| status.expires)?;

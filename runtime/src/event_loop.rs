@@ -49,7 +49,7 @@ use std::{
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_ITERATION: usize = 64;
-/// Nor is a node woken again after this time, because it would not hear its peers.
+/// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
 /// read slowly. Short requests may have long answers, and one read from a socket can contain many such requests.
@@ -194,7 +194,7 @@ impl<S: Service> EventLoop<S> {
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
-    /// Closes the links to peers that may no longer have one. A change of members is complete once the first entry of
+    /// Closes the links to peers that are no longer admitted. A membership change is complete once the first entry of
     /// its epoch is committed.
     fn check_links(&mut self, now: Time) {
         let Roster { in_force, commit_index, .. } = self.node.roster();

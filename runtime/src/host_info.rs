@@ -91,7 +91,7 @@ pub(crate) struct HostInfo {
 
 /// Counts the elections that this member takes part in after an election timeout. Such elections begin with a pre-vote.
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
-/// count. Changes of leader, whatever their cause, are counted apart.
+/// count. Changes of leader, whatever their cause, are counted separately.
 pub(crate) struct ElectionCounter {
     leader_timed_out: bool,
     /// The times of the most recent elections.
@@ -121,7 +121,7 @@ impl ElectionCounter {
             }
             Output::Note(Note::Leading { view, .. })
             | Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
-                // A leader that only renews its view has stayed in office.
+                // A leader that moves to a higher view without an election timeout does not count as a leader change.
                 let is_change = |old: View| old.node != view.node || (old != *view && self.leader_timed_out);
                 if self.led_view.is_none_or(is_change) {
                     self.leader_changes.inc();

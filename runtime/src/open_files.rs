@@ -10,7 +10,7 @@ pub(crate) fn needed(limits: ClientLimits) -> u64 {
     (limits.connections + reserved(limits)) as u64
 }
 
-/// The open files besides those of the connections within the limit. A worker also has a poll, a waker and a ring.
+/// File descriptors needed on top of the connection limit. Each worker also needs a poller, a waker and an io_uring.
 fn reserved(limits: ClientLimits) -> usize {
     RESERVED_FILES + SURPLUS_MAX + limits.threads * (SURPLUS_MAX + 4)
 }

@@ -10,11 +10,11 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// A stored hash with a higher cost matches no password, because each attempt would occupy the worker for seconds.
+/// Hashes with a higher cost always fail verification, because each attempt would occupy the worker for seconds.
 const BCRYPT_COST_MAX: u32 = 14;
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
-/// Hashing takes one processor and 19 MiB in a process, however many threads serve clients.
+/// Serializes hashing, so that it uses one core and 19 MiB per process, however many threads serve clients.
 static WORKER: Mutex<()> = Mutex::new(());
 
 /// The Argon2id hash of a password with a new salt, as a PHC string.
@@ -49,7 +49,7 @@ fn run(job: PasswordJob) -> io::Result<PasswordResult> {
     Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("these are 32 bytes") })
 }
 
-/// Runs the jobs of one gateway, each on a thread of its own. Starting that costs far less than the job.
+/// Runs a gateway's password jobs, each on a new thread. Spawning a thread is far cheaper than hashing.
 #[derive(Default)]
 pub(crate) struct PasswordWorker(Option<JoinHandle<io::Result<PasswordResult>>>);
 

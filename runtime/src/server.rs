@@ -60,7 +60,7 @@ pub struct ServerConfig {
     pub listen_peers: Option<String>,
     /// TLS between members. It must have [`TlsSettings::peers`].
     pub peer_tls: Option<TlsSettings>,
-    /// Allows ports that do not require TLS to listen beyond loopback, and to accept passwords there.
+    /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
     pub insecure: bool,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
@@ -89,7 +89,7 @@ pub struct ClientPorts {
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
-    /// Native clients on this machine are `root` unless they log in. It is the way out of a lost password.
+    /// Native clients on this machine are `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
 }
 
@@ -104,7 +104,7 @@ pub enum ServerError {
     Listen(ListenError),
     /// A file for TLS cannot be used.
     Tls(TlsFileError),
-    /// A port that does not require TLS would listen beyond loopback. `kind` says who it is for, such as "peers".
+    /// A plaintext port would listen on a non-loopback address. `kind` names its users, such as "peers".
     Insecure { address: SocketAddr, kind: &'static str },
     /// `peers` has no address for this member.
     NoAddress(NodeId),
@@ -344,8 +344,8 @@ fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<Boun
     Ok((peers, etcd))
 }
 
-/// Binds a port that gives access to the data. Beyond loopback it must require TLS, unless the operator has said
-/// otherwise. The check comes after the binding, because only then is the address behind a name known.
+/// Binds a port that gives access to the data. A non-loopback port must require TLS, unless `insecure` is set. This is
+/// checked after binding, when the host name has been resolved.
 fn bind(
     config: &ServerConfig,
     name: &str,
@@ -360,7 +360,7 @@ fn bind(
     Err(ServerError::Insecure { address: socket.address, kind })
 }
 
-/// Listens at a port that [`bind`] has bound. Warns if other machines can use it without a certificate.
+/// Listens on a socket from [`bind`]. Warns if remote hosts can connect without a certificate.
 fn listen(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
     let warning = match certificates.filter(|certificates| !certificates.accepts_plaintext()) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),
@@ -370,7 +370,7 @@ fn listen(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Li
     Ok(socket.listen(warning)?.with_tls(certificates.cloned()))
 }
 
-/// Loads the certificates, and starts to reload them.
+/// Loads the certificates, and starts watching their files for changes.
 fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerError> {
     let own = config.options.addresses.get(&config.node).cloned().unwrap_or_default();
     let watch = |settings: &Option<TlsSettings>, address: Option<String>| {

@@ -41,7 +41,7 @@ impl Source {
     }
 }
 
-/// Waits for events. A signal ends the wait without any.
+/// Waits for events. Returns with no events if interrupted by a signal.
 pub(crate) fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
     match poll.poll(events, timeout) {
         Err(error) if error.kind() == io::ErrorKind::Interrupted => {

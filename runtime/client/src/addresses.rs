@@ -1,4 +1,4 @@
-//! The addresses of members, as a program passes them to a client.
+//! Parses the member addresses that an application passes to a client.
 
 /// Returns each address as `host:port`. With TLS, an address may begin with `https://`.
 pub(crate) fn parse_addresses(given: impl IntoIterator<Item: ToString>, has_tls: bool) -> Result<Vec<String>, String> {

@@ -1,6 +1,5 @@
-//! Protects against attacks through browsers. Any program that can connect to this port may use it. But a web page
-//! can also make its visitor's browser connect, from inside the network. So requests from pages of other sites may
-//! neither read nor write data.
+//! Protects against browser-based attacks. A web page can make its visitor's browser connect to this port from inside
+//! the private network, so requests from other sites' pages may neither read nor write data.
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
@@ -10,9 +9,9 @@
 //!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be either a name from
 //!   the configuration or an IP address, which no page can rebind.
 //!
-//! Programs are not restricted, because their `Host` can be any name, such as that of a load balancer or of a
-//! service. Browsers are told apart from programs by `Accept-Language`, which every browser sends and a page cannot
-//! remove. The `fetch` of Node.js and Deno also sends browser headers, but in combinations that no page can cause.
+//! Non-browser clients are exempt from these checks, because their `Host` can be any name, such as a load balancer's.
+//! Browsers are recognized by `Accept-Language`, which every browser sends and a page cannot remove. `fetch` in Node.js
+//! and Deno also sends browser headers, but in combinations that a web page cannot produce.
 
 use http::{HeaderValue, Method, Request, header::HOST};
 use iosdb_core::service::Access;
@@ -59,10 +58,10 @@ fn has_origin_header<B>(request: &Request<B>) -> bool {
 fn is_from_browser<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
-    // So `Sec-Fetch-Mode` alone indicates a program.
+    // So `Sec-Fetch-Mode` alone indicates a non-browser client.
     let has_fetch_mode = headers.contains_key("sec-fetch-mode");
-    // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD.
-    // So with any other method, `*` without `Origin` indicates a program.
+    // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD. So
+    // with any other method, `*` without `Origin` indicates a non-browser client.
     let has_wildcard_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)

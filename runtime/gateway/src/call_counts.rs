@@ -9,7 +9,7 @@ use iosdb_core::{Histogram, Time};
 /// The number of status codes of gRPC, including `OK`.
 pub const CODE_COUNT: usize = 17;
 
-/// The methods that exist to change the store.
+/// The methods that count as writes.
 const WRITE_METHODS: [&str; 6] = [
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/DeleteRange",
@@ -21,12 +21,12 @@ const WRITE_METHODS: [&str; 6] = [
 /// These errors end a call before the cluster has answered its request.
 const UNANSWERED: [Error; 4] = [error::NO_LEADER, error::TIMED_OUT, error::TOO_MANY_REQUESTS, error::CANCELLED];
 
-/// The calls of all methods that are served, by gRPC or JSON, since the gateway was created.
+/// Cumulative call counts for all supported methods, over both gRPC and JSON.
 #[derive(Clone, Debug)]
 pub struct CallCounts {
     /// In the order of [`METHODS`].
     methods: Vec<MethodCounts>,
-    /// The time of the current turn, or else of the last one.
+    /// The time of the most recent turn.
     pub(crate) now: Time,
     /// Writes that were cancelled, timed out, or were refused for overload or the lack of a leader.
     pub failed_writes: u64,
@@ -39,16 +39,16 @@ pub struct CallCounts {
 #[derive(Clone, Debug, Default)]
 pub struct MethodCounts {
     pub started: u64,
-    /// Calls that have ended, by the number of their status code.
+    /// Number of finished calls, indexed by status code.
     pub ended: [u64; CODE_COUNT],
-    /// The time from the turn in which a call started to the turn in which it ended.
+    /// Call latency, measured at the granularity of gateway turns.
     pub durations: Histogram,
 }
 
 /// A call that is counted as started, but not yet as ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StartedCall {
-    /// The position in [`METHODS`]. `None` if the method is not served: clients must not be able to add series.
+    /// Index into [`METHODS`]. `None` for an unknown method, so that clients cannot create arbitrary metric series.
     method: Option<usize>,
     at: Time,
 }

@@ -1,4 +1,4 @@
-//! Automatic compaction: keeps the history for a time, as far as this member's memory allows.
+//! Automatic compaction: retains history for a configured time, within this member's memory budget.
 //!
 //! A compaction is an ordinary write. So a member's own budget never changes the result of a request or the state hash,
 //! and all members compact at the same point of the log. Any member may propose one, so the smallest budget decides.
@@ -15,12 +15,12 @@ const SAMPLES: u64 = 64;
 /// How much history a member keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// Revisions older than this are compacted, unless the history is small. Zero means that age does not count.
+    /// Revisions older than this are compacted, unless the history is small. Zero disables compaction by age.
     pub time: Span,
     /// A history of up to this many bytes is never compacted because of its age.
     pub small_bytes: u64,
-    /// The memory for state and history together, in bytes. The history gets what the state leaves, and at least a
-    /// sixteenth.
+    /// Memory budget for state and history together, in bytes. The history may use whatever the state does not, but at
+    /// least 1/16 of the budget.
     pub store_bytes: u64,
 }
 
@@ -41,12 +41,13 @@ pub enum CompactionCause {
 #[derive(Debug)]
 pub(crate) struct Compactor {
     retention: Retention,
-    /// The member's revision at some times, oldest first. Only the first sample can be older than the retention time.
+    /// Periodic samples of the member's revision, oldest first. Only the first sample can be older than the retention
+    /// time.
     samples: VecDeque<(Time, Revision)>,
     next_check: Time,
-    /// A compaction is in flight. There is only one at a time.
+    /// The cause of the compaction in flight. At most one is in flight at a time.
     proposed: Option<CompactionCause>,
-    /// After a failure, the next compaction waits until this time, so that a refusal cannot feed itself.
+    /// End of the backoff after a failed compaction, which prevents a tight retry loop.
     retry_at: Time,
     /// The number of successful compactions, indexed by their cause.
     counts: [u64; 2],
@@ -66,7 +67,7 @@ impl Compactor {
         self.counts[cause as usize]
     }
 
-    /// Returns the revision of a compaction to propose. [`Compactor::finish`] must follow.
+    /// Returns the revision to compact to, if a compaction is due. The caller must then call [`Compactor::finish`].
     pub fn check(&mut self, now: Time, member: &MemberStatus) -> Option<Revision> {
         self.next_check = now + CHECK_INTERVAL;
         let expired = self.sample(now, member.status.revision);
@@ -101,8 +102,8 @@ impl Compactor {
         self.samples.front().filter(is_expired).map(|(_, revision)| *revision)
     }
 
-    /// If the history is too large, the revision at which it would be an eighth below its limit if all revisions had
-    /// the same size. If they have not, the next check corrects that.
+    /// If the history exceeds its limit, estimates the compaction revision that shrinks it to 7/8 of the limit. The
+    /// estimate assumes equally sized revisions; the next check corrects any error.
     fn over_budget(&self, member: &MemberStatus) -> Option<Revision> {
         let (store_bytes, used) = (self.retention.store_bytes, member.usage.history.used);
         let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);

@@ -114,7 +114,7 @@ impl Connection {
         if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }
-        // In JSON, a message is at least a third larger.
+        // Allow for JSON overhead: base64 alone makes a message a third larger.
         let message_max = self.message_bytes_max;
         let (body_max, streams_max) = match self.scope {
             Scope::Monitoring => (MONITORING_BODY_MAX, MONITORING_STREAMS_MAX),

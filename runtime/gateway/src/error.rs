@@ -23,7 +23,7 @@ pub(crate) struct Error {
     pub limit: Option<Limit>,
 }
 
-/// Errors are equal if a client cannot tell them apart. etcd has the same error for several limits.
+/// Ignores `limit`, which clients cannot see: etcd uses the same error for several limits.
 impl PartialEq for Error {
     fn eq(&self, other: &Self) -> bool {
         self.code == other.code && self.text == other.text
@@ -39,13 +39,13 @@ impl Error {
         Self { code, text: Cow::Owned(text.into()), limit: None }
     }
 
-    /// Names the limit that is the cause. The text stays as it is, because clients compare it.
+    /// Tags the error with the limit that caused it. The text is unchanged, because clients match on it.
     pub const fn at(mut self, limit: Limit) -> Self {
         self.limit = Some(limit);
         self
     }
 
-    /// An error that etcd does not have, so its text is free to name the limit and the metric.
+    /// A limit error with no etcd equivalent. Its text names the limit and the metric.
     pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
         Self::with_text(code, format!("limit `{}` in `{REFUSALS_METRIC}`: {what}", limit.name())).at(limit)
     }
@@ -55,14 +55,14 @@ impl Error {
         Self::beyond(ResourceExhausted, limit, what)
     }
 
-    /// The error for a write that has taken effect, but whose results cannot be read. Like a timeout, it does not say
-    /// that nothing was written.
+    /// The error for a write that has taken effect, but whose results cannot be read. Clients must treat it like a
+    /// timeout: as an unknown outcome.
     pub fn results_lost(cause: &Error) -> Self {
         let text = format!("the request was executed, but its results are lost: {}", cause.text);
         Self { limit: cause.limit, ..Self::with_text(Unavailable, text) }
     }
 
-    /// Whether the store has refused the caller.
+    /// Whether this is an authentication or authorization error.
     pub fn is_denial(&self) -> bool {
         [NO_USER, INVALID_TOKEN, PERMISSION_DENIED].contains(self)
     }
@@ -102,7 +102,8 @@ pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdser
 pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out");
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
-// The Go client logs in again after the next two errors, and repeats a write. So they must mean "not done".
+// After either of the next two errors, etcd's Go client logs in again and retries, even a write. So return them only
+// for requests that were not executed.
 pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty");
 pub(crate) const INVALID_TOKEN: Error = Error::new(Code::Unauthenticated, "etcdserver: invalid auth token");
 pub(crate) const PERMISSION_DENIED: Error = Error::new(Code::PermissionDenied, "etcdserver: permission denied");

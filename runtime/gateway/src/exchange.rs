@@ -181,7 +181,8 @@ impl Exchange {
             Err(error) if method.is_server_streaming => {
                 self.respond(response(error.code.http_status(), error_line(&error)))
             }
-            // After a part of a long message, this leaves invalid JSON, so no client takes the body for complete.
+            // If part of a long message was already sent, the body is left as invalid JSON, so that no client mistakes
+            // it for a complete reply.
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
     }

@@ -129,7 +129,7 @@ impl Gateway {
         self
     }
 
-    /// Compacts the history automatically.
+    /// Enables automatic compaction of the history.
     pub fn with_retention(mut self, retention: Retention) -> Self {
         self.calls.compactor = Some(Compactor::new(retention));
         self
@@ -167,7 +167,7 @@ impl Gateway {
         }
     }
 
-    /// Lets a connection carry passwords, because it has TLS or does not leave the machine.
+    /// Allows passwords on a connection, for example because it uses TLS or loopback.
     pub fn set_confidential(&mut self, connection: ConnectionId) {
         self.connections.entry(connection).and_modify(|open| open.is_confidential = true);
     }
@@ -276,7 +276,7 @@ impl Gateway {
         self.refused_calls
     }
 
-    /// Calls, watches and requests that have failed at a limit.
+    /// Number of calls, watches and requests refused, per limit.
     pub fn refusals(&self) -> Refusals {
         self.reached_limits.refusals()
     }
@@ -305,8 +305,8 @@ impl Gateway {
         shares
     }
 
-    /// Ends the streams of a connection that hold the most memory, until they have freed at least `bytes`. Returns how
-    /// much they have freed. Ends none if all of them together hold less than `held_min`.
+    /// Aborts a connection's streams, largest first, until at least `bytes` bytes are freed. Returns the bytes freed.
+    /// Does nothing if the streams together hold less than `held_min`.
     pub fn shed(&mut self, connection: ConnectionId, bytes: usize, held_min: usize) -> Option<usize> {
         let mut streams = self.protocol(connection)?.abortable_streams();
         for (number, held) in &mut streams {
@@ -317,7 +317,7 @@ impl Gateway {
             return None;
         }
         streams.sort_unstable_by_key(|(number, held)| (*held, *number));
-        // The call may have written, so the code must not say that it was refused.
+        // The call's write may have been executed, so use a status code that leaves the outcome open.
         let what = "the memory for clients is used up, and this call holds the most";
         let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
         let (protocol, mut events, mut freed) = (self.protocol_mut(connection)?, Vec::new(), 0);
@@ -404,18 +404,20 @@ impl Gateway {
         self.calls.is_auth_enabled()
     }
 
-    /// Verifies the password of a connection that the driver serves itself, once the member has started. `client` is
-    /// the caller so far, and whether the connection may carry a password.
+    /// Starts a login for a native connection, which the driver serves itself. The password is verified once the member
+    /// has started. `client` is the current caller, and whether the connection may carry a password.
     pub fn log_in(&mut self, connection: ConnectionId, client: (Caller, bool), credentials: Credentials) {
         self.identify(Unidentified::Login(connection), client, async move |call| call.log_in(&credentials).await);
     }
 
-    /// The results of [`Gateway::log_in`]: the new caller, even if the password is wrong, or why it was not checked.
+    /// Takes the results of [`Gateway::log_in`]. A wrong password yields a caller marked as rejected; an error means
+    /// that the password could not be checked.
     pub fn take_logins(&mut self) -> Vec<(ConnectionId, Result<Caller, String>)> {
         std::mem::take(&mut self.logins)
     }
 
-    /// Takes a job that the driver must run on another thread. The next follows [`Gateway::finish_password_job`].
+    /// Takes a job that the driver must run on another thread. No further job is returned until
+    /// [`Gateway::finish_password_job`].
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
         self.calls.take_password_job()
     }
@@ -448,7 +450,7 @@ impl Gateway {
         }
     }
 
-    /// Passes a request to the driver, after its credentials have become its caller.
+    /// Authenticates an HTTP request, and then passes it to the driver.
     fn accept_request(&mut self, connection: ConnectionId, request: HttpRequest) {
         let is_checked = request.scope != Scope::Monitoring && self.is_auth_enabled();
         let (header, bytes) = (credentials_of(request.request.headers()), request.request.body().len());
@@ -701,7 +703,8 @@ impl Gateway {
         self.finish(stream, Err(refusal));
     }
 
-    /// Some methods need no user, and a call may stay open for ever. So strangers get only a small part of all calls.
+    /// Caps the calls of unauthenticated clients, which could otherwise use up the call limit: some methods need no
+    /// authentication, and a call may stay open forever.
     fn has_room_for_stranger(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
         const PROBES_OF_CONNECTION_MAX: usize = 16;
         const CALLS_OF_ADDRESS_MAX: usize = 1024;

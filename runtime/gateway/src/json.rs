@@ -151,7 +151,7 @@ impl Encoder {
             if part.is_empty() {
                 return;
             }
-            // The messages of etcd have no numbers of fixed size, so a varint follows every key.
+            // etcd's messages have no fixed-width fields, so a varint follows every field key.
             let mut rest = &part[..];
             let (tag, wire_type) = decode_key(&mut rest).expect(OWN_REPLY);
             let number = decode_varint(&mut rest).expect(OWN_REPLY);
@@ -165,7 +165,7 @@ impl Encoder {
                 let descriptor = field.kind().as_message().expect("only a message is split").clone();
                 self.open.push(OpenMessage { descriptor, bytes_left: length, last_field: None });
             } else {
-                // The value is cut out of an object that has only this field.
+                // Encode an object with only this field, and then extract the value from it.
                 object.clear();
                 encode(&message.descriptor, part.split_to(prefix + length), &mut object);
                 let brackets = usize::from(field.is_list());
@@ -210,7 +210,8 @@ mod tests {
         let message = Bytes::from(transaction.encode_to_vec());
         let (method, mut whole) = (&METHODS["/v3/kv/txn"], Vec::new());
         method.encode(message.clone(), &mut whole);
-        // After `succeeded`, after the lengths of both nested messages, after each pair, and after the range.
+        // Split points: after `succeeded`, after the lengths of both nested messages, after each pair, and after the
+        // range.
         for end in [2, 4, 6, 13, 20, 22] {
             let mut text = Vec::new();
             let mut encoder = method.begin(message.len(), &mut text);

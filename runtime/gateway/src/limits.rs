@@ -11,7 +11,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// Limits for all clients together, and for each of their streams. Calls and sessions have a
-/// [reserve](iosdb_core::fair::has_room) beyond their limit, for tenants that hold few.
+/// [reserve](iosdb_core::fair::has_room) beyond their limit, for tenants with low usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
@@ -26,8 +26,8 @@ pub struct Limits {
     /// While all calls together hold more bytes than this, large requests are refused, except from tenants that have
     /// few. Long ranges in progress hold at most as much, and a reserve.
     pub request_memory_max: usize,
-    /// A stream pauses while its client has more than this many bytes of unread replies. The watches of a stream pause
-    /// once as many bytes of their events wait besides.
+    /// A stream pauses while its client has more than this many bytes of unread replies. The same limit applies
+    /// separately to a stream's queued watch events.
     pub unread_bytes_max: usize,
     /// The flow control window of a watch: how many bytes of events the member may send ahead of the client's reads.
     pub watch_credit_bytes: u32,

@@ -1,4 +1,4 @@
-//! The queue for the hashing of passwords, which takes too long for the gateway's own thread.
+//! Queues password hashing, which is too slow to run on the gateway's thread.
 //!
 //! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
 //! address. An address pauses after a wrong password.
@@ -21,7 +21,7 @@ use std::{
     net::IpAddr,
 };
 
-/// The longest password, in bytes.
+/// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 const WAITING_OF_ADDRESS_MAX: usize = 512;
@@ -30,13 +30,13 @@ const VERIFIED_MAX: usize = 4096;
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
 const FAILURE_PAUSE: Span = Span::millis(200);
-/// While a job runs, a turn is due this often, so that the driver looks for the result.
+/// Poll interval for the result of a running job.
 const POLL_INTERVAL: Span = Span::millis(2);
 const OVERLOADED: Error = error::TOO_MANY_REQUESTS.at(Limit::Overload);
 
-/// Work for the driver. It has no debug form, so that no log can show it.
+/// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.
 pub enum PasswordJob {
-    /// Without a hash, the job fails, but must take as long as any other.
+    /// If `hash` is `None`, verification fails, but must take the usual time to avoid a timing leak.
     Verify {
         password: String,
         hash: Option<String>,
@@ -61,7 +61,7 @@ struct Waiting {
     request: RequestId,
     user: Tenant,
     job: PasswordJob,
-    /// Stands for the password together with its hash.
+    /// Identifies the pair of password and hash in the cache of verified passwords.
     fingerprint: Option<Fingerprint>,
     deadline: Time,
 }
@@ -84,7 +84,7 @@ pub(crate) struct Passwords {
     pub job: Option<PasswordJob>,
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
     verified: BTreeSet<Fingerprint>,
-    /// No password is verified before a job has added its entropy.
+    /// The seed for tokens. Every job mixes in entropy, so the seed is random before the first token is issued.
     secret: [u8; 32],
     pub deadline: Option<Time>,
 }
@@ -131,7 +131,7 @@ impl Passwords {
         self.advance(now);
     }
 
-    /// Ends the jobs that need no hashing, and starts the next one.
+    /// Completes the jobs that have expired or hit the cache, and starts the next job.
     pub fn advance(&mut self, now: Time) {
         let busy = self.running.map(|_| self.current);
         let is_ready = |address: &Address, queue: &Queue| queue.paused_until <= now && busy != Some(*address);
@@ -180,7 +180,7 @@ mod tests {
         passwords.submit(Time::ZERO, RequestId(id), (Some([10, 0, 0, host].into()), Tenant::of_user(user)), job);
     }
 
-    /// Runs jobs until none is ready. Returns their number, and the requests that have ended.
+    /// Runs jobs until none is ready. Returns the number of jobs run, and the completed requests.
     fn run(passwords: &mut Passwords, now: Time) -> (usize, Vec<u64>) {
         let mut jobs = 0;
         passwords.advance(now);

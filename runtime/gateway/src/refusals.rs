@@ -1,9 +1,9 @@
-//! The limits at which clients are refused, by the names that errors and metrics use.
+//! The limits that can cause a refusal, and their names in errors and metrics.
 
 /// The metric that counts refusals by their [`Limit`].
 pub const REFUSALS_METRIC: &str = "ios_limit_refusals_total";
 
-/// A limit at which a call or a watch fails, as an operator knows it.
+/// An operator-visible limit that can make a call or a watch fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
     CallsMax,
@@ -12,13 +12,13 @@ pub enum Limit {
     MaxRequestBytes,
     MaxStateBytes,
     MaxTxnOps,
-    /// A queue of the node, or of the sessions with it, is full.
+    /// A queue in the node or in the gateway's session pool is full.
     Overload,
     /// The length of a message in gRPC.
     ReplyBytes,
-    /// The keys that one request may visit.
+    /// The number of keys that one request may visit.
     RequestKeys,
-    /// A limit of a user, or the quota of a prefix.
+    /// A per-user limit or a prefix quota.
     User,
 }
 
@@ -26,7 +26,7 @@ pub enum Limit {
 pub type Refusals = [u64; Limit::ALL.len()];
 
 impl Limit {
-    /// In the order of their declaration.
+    /// All limits, in declaration order.
     pub const ALL: [Self; 10] = [
         Self::CallsMax,
         Self::ClientsMax,
@@ -40,7 +40,7 @@ impl Limit {
         Self::User,
     ];
 
-    /// The label in [`REFUSALS_METRIC`]. It is the name of the setting, if one setting decides the limit.
+    /// The label in [`REFUSALS_METRIC`]. A limit that is controlled by a single setting has that setting's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::CallsMax => "calls_max",

@@ -1,4 +1,4 @@
-//! Events are encoded once for all watches that get the same ones.
+//! Caches encoded events, so that watches that receive the same events share one encoding.
 //!
 //! The events are the last field of a watch's response, so their encoding does not depend on the watch.
 
@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 /// Maximum number of payloads in the cache.
 const CACHE_CAPACITY: usize = 64;
-/// Maximum bytes of the payloads and their encodings, unless the cache has only one.
+/// Maximum total bytes of cached payloads and encodings. A single entry may exceed the limit.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(crate) struct SharedEvents {
 
 impl SharedEvents {
     pub fn get_or_encode(&mut self, payload: &Bytes, encode: impl FnOnce(&Bytes) -> Bytes) -> Bytes {
-        // A payload begins with a revision and a key, so the comparison with another one ends early.
+        // A linear search is cheap: payloads begin with a revision and a key, so mismatches are found early.
         if let Some((_, encoded)) = self.cache.iter().rev().find(|(cached, _)| cached == payload) {
             return encoded.clone();
         }

@@ -79,8 +79,8 @@ pub(crate) enum Event {
     },
 }
 
-/// A message of a reply, or a part of a long one. The parts of a message follow each other. A part ends between two
-/// fields, which may be those of a nested message, or after the length of a nested message.
+/// A reply message, or one part of a long message. The parts of a message are sent consecutively. A message may be
+/// split only between fields, at any nesting depth, or after the length prefix of a nested message.
 #[derive(Debug)]
 pub(crate) enum ReplyPart {
     Whole(Bytes),
@@ -132,7 +132,8 @@ pub(crate) trait Protocol {
     /// Bytes held for this connection.
     fn buffered_bytes(&self) -> usize;
 
-    /// The streams that can be aborted while the connection stays, each with its part of [`Protocol::buffered_bytes`].
+    /// The streams that can be aborted without closing the connection, each with its share of
+    /// [`Protocol::buffered_bytes`].
     fn abortable_streams(&self) -> Vec<(u32, usize)> {
         Vec::new()
     }

@@ -130,7 +130,7 @@ impl Listener {
         }
     }
 
-    /// With certificates, connections speak TLS. Their mode says whether the others are served too.
+    /// Enables TLS if `certificates` is set. The TLS mode decides whether plaintext connections are still accepted.
     pub fn with_tls(self, certificates: Option<Certificates>) -> Self {
         Self { certificates, ..self }
     }

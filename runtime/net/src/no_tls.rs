@@ -13,7 +13,7 @@ impl Certificates {
     }
 }
 
-/// The TLS files of a client. Only the feature `tls` provides a way to make one.
+/// Uninhabited stand-in for the client's TLS configuration, used when the feature `tls` is disabled.
 #[derive(Clone, Debug)]
 pub enum ClientTls {}
 

@@ -36,7 +36,7 @@ pub struct Pipe {
     socket: TcpStream,
     /// With TLS, the queues below hold encrypted bytes.
     tls: Option<Box<Session>>,
-    /// The first byte that arrives decides whether `tls` stays.
+    /// Whether TLS is optional and the first byte, which selects TLS or plaintext, has not arrived yet.
     is_tls_undecided: bool,
     is_readable: bool,
     is_writable: bool,
@@ -105,7 +105,7 @@ impl Pipe {
         self.tls.as_deref_mut()
     }
 
-    /// Whether the next read may have to do the expensive part of TLS.
+    /// Whether the TLS handshake is in progress, in which case the next read may be CPU-intensive.
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
@@ -247,7 +247,7 @@ impl Pipe {
             self.tls = None;
         }
         let Some(tls) = &mut self.tls else { return consume(bytes) };
-        // The client has given up while its first message waited. An answer would only delay the other handshakes.
+        // The client disconnected while its ClientHello was queued. Skip the handshake, which would only delay others.
         if self.has_ended && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
             return Err(PipeError::Closed.into());
         }

@@ -1,26 +1,26 @@
-//! Ends the connections of clients whose certificate has expired, is revoked, or has lost its authority.
+//! Closes client connections whose certificate has expired, is revoked, or comes from a CA that is no longer trusted.
 
 use super::Clients;
 use iosdb_core::{ConnectionId, Input, Span, Time};
 use iosdb_net::clock::unix_seconds;
 use std::collections::VecDeque;
 
-/// Pause between two searches for certificates to check. A search visits the whole table.
+/// Interval between scans of the whole connection table for certificates that need rechecking.
 const SEARCH_INTERVAL: Span = Span::secs(1);
-/// Maximum number of checks in one loop iteration. A changed file concerns all connections, and each check verifies a
-/// signature.
+/// Maximum number of checks in one loop iteration. A certificate reload affects all connections, and each check
+/// verifies a signature.
 const CHECKS_PER_TURN: usize = 16;
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {
     /// `None` while there is no connection with TLS.
     next_search: Option<Time>,
-    /// The connections that the last search has found. Some may be closed already.
+    /// Connections that the last scan marked for a recheck. Some may be closed already.
     due: Vec<ConnectionId>,
 }
 
 impl CertificateChecks {
-    /// Records that a connection with TLS has begun.
+    /// Schedules a scan, unless one is pending. Called for each new TLS connection.
     pub(super) fn start(&mut self, now: Time) {
         self.next_search.get_or_insert(now + SEARCH_INTERVAL);
     }

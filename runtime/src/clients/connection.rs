@@ -105,8 +105,9 @@ impl Connection {
         self.address.ip().to_canonical().is_loopback()
     }
 
-    /// Whether the connection may carry a password. Beyond loopback, only the `metrics` address lacks TLS unless the
-    /// operator has declared the network trusted, with [`ServerConfig::insecure`](crate::ServerConfig::insecure).
+    /// Whether the connection may carry a password. Only remote connections to the `metrics` address may not. All other
+    /// ports use TLS or loopback, or the operator has opted in to plaintext with
+    /// [`ServerConfig::insecure`](crate::ServerConfig::insecure).
     pub(super) fn is_confidential(&self) -> bool {
         self.listener_scope != Scope::Monitoring || self.is_loopback()
     }
@@ -137,7 +138,7 @@ impl Connection {
         self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
     }
 
-    /// The socket for a batched read, if [`Connection::may_read`]. A handshake waits for its turn instead.
+    /// The socket for a batched read, if [`Connection::may_read`]. TLS handshakes are queued separately.
     pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
         if self.may_read() && !self.pipe.is_handshaking() { self.pipe.batch_read_socket() } else { None }
     }

@@ -55,12 +55,12 @@ use table::Table;
 /// Number of failed handshakes that are logged before rate limiting begins. Several are logged, because they might come
 /// from different clients.
 const HANDSHAKE_LOG_BURST: u32 = 10;
-/// For how long the last responses are sent after the node has stopped.
+/// How long to keep flushing responses after the node has stopped.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
 /// Maximum number of readiness events taken from one poll.
 pub(crate) const EVENTS_PER_POLL: usize = 1024;
 
-/// The metrics of all client sides of a member.
+/// Metrics shared by all threads that serve clients.
 #[derive(Clone)]
 pub(crate) struct ClientMetrics {
     evictions: Counter,
@@ -82,7 +82,7 @@ impl ClientMetrics {
 
 pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
-    /// If the member has [workers], the accepted connections that wait for one.
+    /// Accepted connections that wait to be assigned to [workers]. `None` without workers.
     for_workers: Option<Vec<Accepted>>,
     table: Table,
     gateway: Gateway,
@@ -100,7 +100,7 @@ pub(crate) struct Clients {
     io_batch: IoBatch,
     read_buffer: ReadBuffer,
     encoder: Encoder,
-    /// Only the client side of the node's thread has them, and reports their state.
+    /// Set only on the node's thread, which reports the status of the certificates.
     pub(crate) certificates: PortCertificates,
     certificate_checks: CertificateChecks,
     plaintext_connections: Counter,
@@ -155,8 +155,8 @@ impl Clients {
         self.is_open = true;
     }
 
-    /// Passes the accepted connections to `workers`, if there are any. From the first call on, this client side adopts
-    /// only connections to the `metrics` address.
+    /// Passes the accepted connections to `workers`, if there are any. From then on, this thread keeps a new connection
+    /// only if it is to the `metrics` address.
     pub(crate) fn hand_over(&mut self, workers: &mut Workers) {
         if !workers.is_empty() {
             self.for_workers.get_or_insert_default().drain(..).for_each(|accepted| workers.adopt(accepted));
@@ -190,7 +190,7 @@ impl Clients {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
-        // The timers of the gateway run only in turns, which need the status of the node.
+        // Ignore the gateway's timers until the node is open: a gateway turn needs the node's status.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);
         let others =
             [has_work.then_some(Time::ZERO), self.table.deadline(), self.certificate_checks.deadline(), gateway];
@@ -213,7 +213,7 @@ impl Clients {
         self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)
     }
 
-    /// Updates this client side's part of the metrics.
+    /// Publishes this thread's contribution to the metrics.
     fn publish_metrics(&self) {
         self.router.publish(&self.gateway, self.certificates.reload_failures());
     }
@@ -232,7 +232,7 @@ impl Clients {
         self.gateway.take_inputs(inputs);
     }
 
-    /// Runs the gateway's password jobs, and gives native connections their users.
+    /// Runs the gateway's password jobs, and completes the logins of native connections.
     fn finish_logins(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         self.password_worker.turn(now, &mut self.gateway);
         for (id, result) in self.gateway.take_logins() {
@@ -245,7 +245,7 @@ impl Clients {
                     native.finish_login(id, inputs);
                 }
                 (_, Ok(_)) => {}
-                // The client connects again after a backoff, to any member.
+                // Close the connection. The client backs off and reconnects, possibly to another member.
                 (_, Err(why)) => self.close(now, id, &why, inputs),
             }
         }

@@ -8,7 +8,7 @@ use iosdb_core::{
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};
 use std::collections::VecDeque;
 
-/// How many handshakes may wait for the login of their connection: one for each session that shares it.
+/// Maximum number of handshakes queued behind a connection's login. Each session on the connection sends one.
 const HANDSHAKES_MAX: usize = 4096;
 
 /// Which requests reach the node.
@@ -35,10 +35,10 @@ pub(super) struct Native {
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
-    /// The first request, if it is a login, until the gateway takes it.
+    /// The credentials from the connection's login request, until the gateway takes them.
     pub(super) credentials: Option<Box<Credentials>>,
-    /// While a login is being verified: the tags of the `Members` requests. A client waits for their answers before it
-    /// sends anything else.
+    /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
+    /// until they are answered.
     handshakes: Option<Vec<u64>>,
 }
 
@@ -85,7 +85,7 @@ impl Native {
         Ok(())
     }
 
-    /// Passes the requests that have waited for the login to the node.
+    /// Passes the requests that were deferred during the login to the node.
     pub(super) fn finish_login(&mut self, connection: ConnectionId, inputs: &mut VecDeque<Input>) {
         let requests = self.handshakes.take().into_iter().flatten().map(|tag| ClientRequest::new(tag, Body::Members));
         inputs.extend(requests.map(|request| Input::Client { connection, request }));

@@ -19,10 +19,10 @@ const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration. Connections that were opened together, and there may be
 /// many, also time out together.
 const DEADLINES_PER_TURN: usize = 64;
-/// Maximum number of steps of TLS handshakes in one loop iteration. Each makes or verifies a signature. After a restart
-/// all clients connect at once, and without a limit the member would miss heartbeats.
+/// Maximum number of TLS handshake steps per loop iteration. Each creates or verifies a signature. After a restart all
+/// clients connect at once, and without a limit the member would miss heartbeats.
 const HANDSHAKES_PER_TURN: usize = 4;
-/// The weight of a step of a handshake in its fair queue. Addresses take turns after each step.
+/// The cost of one handshake step in the fair queue. Large enough that each address gets one step per round.
 const HANDSHAKE_COST_BYTES: usize = 4 << 10;
 
 impl Clients {

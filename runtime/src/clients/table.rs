@@ -18,8 +18,8 @@
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
-//! together hold at most [`ClientLimits::memory`]. If they hold more, the one that holds the most loses its largest
-//! HTTP/2 streams. It is closed if it has none, or if they hold less than half of its memory.
+//! together hold at most [`ClientLimits::memory`]. If they hold more, the largest HTTP/2 streams of the largest
+//! connection are aborted. That connection is closed instead if its streams account for less than half of its memory.
 
 use super::{
     connection::{Accepted, Connection, Protocol},
@@ -76,7 +76,7 @@ pub struct ClientLimits {
     pub connections: usize,
     /// Maximum bytes held for all connections together: incomplete requests, and unsent responses.
     pub memory: usize,
-    /// Maximum number of calls of etcd clients in progress, including streams, for each thread.
+    /// Maximum number of concurrent etcd calls per thread, including streams.
     pub calls: usize,
     /// A native connection with no request or response for this long is closed; zero means never.
     pub idle: Span,
@@ -117,7 +117,7 @@ impl ClientLimits {
         (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
     }
 
-    /// Maximum bytes of a whole request. As in etcd, it has half a MiB for keys and encoding.
+    /// Maximum bytes of a whole request. As in etcd, this allows an extra 512 KiB for keys and encoding.
     pub fn message_bytes(&self) -> usize {
         self.request_bytes + (512 << 10)
     }
@@ -141,7 +141,7 @@ impl ClientLimits {
     }
 }
 
-/// The user of a new connection is not known yet, so its IP address stands for it.
+/// The tenant of a new connection is its IP address, because the user is not known yet.
 pub(super) fn tenant_of(address: SocketAddr) -> Tenant {
     Tenant::of_address(address.ip())
 }
@@ -435,7 +435,7 @@ impl Table {
         Ok(())
     }
 
-    /// Ends streams, and returns the connections to close, so that the others fit into the memory budget.
+    /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.
     pub(super) fn evictions_for_memory(&mut self, gateway: &mut Gateway) -> Vec<ConnectionId> {
         let mut excess = (self.memory + gateway.memory()).saturating_sub(self.limits.memory);
         if excess == 0 {
@@ -454,7 +454,7 @@ impl Table {
         while excess > 0
             && let Some((is_monitoring, bytes, id)) = holders.pop()
         {
-            // After half of its memory, another connection may hold the most.
+            // Shed up to half at a time, because another connection may then be the largest.
             let half = bytes.div_ceil(2);
             let freed = if is_monitoring { None } else { gateway.shed(id, excess.min(half), half) };
             excess = excess.saturating_sub(freed.unwrap_or(bytes));

@@ -1,4 +1,4 @@
-//! Worker threads: each runs a client side of its own, so that the event loop only executes requests.
+//! Worker threads that serve client connections, so that the event loop only executes requests.
 //!
 //! ```text
 //!                          accepted sockets, responses
@@ -10,9 +10,9 @@
 //! share of the limits. The event loop keeps the connections to the `metrics` address, and those that it accepted while
 //! the node was opening.
 //!
-//! *Backpressure.* A worker reads nothing while its mailbox is full of inputs. The event loop waits while a worker has
-//! not sent a large amount of responses, so that it learns of slow clients as early as it would without workers.
-//! Neither wait can block the other: a worker always takes its responses.
+//! *Backpressure.* A worker stops reading while its mailbox is full of inputs. The event loop blocks while a worker has
+//! a large backlog of responses, so that it detects slow clients as early as it would without workers. This cannot
+//! deadlock, because a worker always drains its responses.
 
 use super::{Clients, connection::Accepted};
 use crate::{
@@ -35,14 +35,14 @@ use std::{
 
 /// Maximum number of workers.
 pub const THREADS_MAX: usize = 32;
-/// At the node, these bits of a connection's id hold the number of its worker, from 1. A worker's own ids have zeros.
+/// In the connection ids that the node sees, these bits hold the 1-based worker number. They are zero inside a worker.
 const WORKER_SHIFT: u32 = 56;
 const WORKER_MASK: u64 = 0x7f << WORKER_SHIFT;
-/// A mailbox is full at this many bytes in one direction.
+/// Capacity of a mailbox in bytes, per direction.
 const MAILBOX_BYTES_MAX: usize = 1 << 20;
 /// Bytes counted for each input, besides its payload.
 const INPUT_BYTES: usize = 128;
-/// How often a thread that waits for another one checks that it is alive, or serves its timers.
+/// How often a blocked thread wakes up to run its timers, or to check that the other thread is alive.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a worker publishes its metrics while it is active.
 const METRICS_INTERVAL: Span = Span::millis(100);
@@ -71,7 +71,7 @@ struct Link {
     waker: Waker,
 }
 
-/// A panic of a thread stops the member, so poisoned data is never used for long.
+/// Ignores lock poisoning: a panic on any thread soon stops the whole member.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -95,7 +95,7 @@ struct Handle {
     /// The orders of this loop iteration, and the bytes of their responses.
     orders: Vec<Order>,
     response_bytes: usize,
-    /// The worker's connections, including those that are on their way to it.
+    /// Number of connections assigned to the worker, including any still in its mailbox.
     connections: u64,
 }
 
@@ -111,13 +111,13 @@ impl Handle {
 /// All workers of a member. There may be none.
 pub(crate) struct Workers {
     handles: Vec<Handle>,
-    /// The newest status. It is published before the responses that it covers.
+    /// The latest member status. Published before responses, so it is never older than a response that a worker sees.
     status: Arc<Mutex<MemberStatus>>,
 }
 
 impl Workers {
-    /// Starts `count` workers. A client side cannot move to another thread, so each worker builds its own with
-    /// `new_clients`, which gets the worker's number. `waker` wakes the event loop.
+    /// Starts `count` workers. `Clients` is not `Send`, so each worker builds its own with `new_clients`, which gets
+    /// the worker's number. `waker` wakes the event loop.
     pub(crate) fn start(
         count: usize,
         status: MemberStatus,
@@ -176,7 +176,7 @@ impl Workers {
         handle.orders.push(Order::Close(id));
     }
 
-    /// The worker of a connection, and the connection's id there.
+    /// The worker that owns a connection, and the worker-local connection id.
     fn owner_of(&mut self, ConnectionId(id): ConnectionId) -> (&mut Handle, ConnectionId) {
         (&mut self.handles[((id & WORKER_MASK) >> WORKER_SHIFT) as usize - 1], ConnectionId(id & !WORKER_MASK))
     }
@@ -240,7 +240,7 @@ impl Workers {
         }
     }
 
-    /// Adds the usage of the workers to that of the event loop's own client side, which has the limits of the member.
+    /// Adds the workers' usage to `usage`, which already holds the event loop's usage and the member-wide limits.
     pub(crate) fn add_usage(&self, usage: &mut ClientUsage) {
         for handle in &self.handles {
             let ClientUsage { connections, memory, refusals, .. } = lock(&handle.link.mailbox).usage;

@@ -5,7 +5,7 @@
 //! | done | 200, with the reply, and its revision in the header `Ios-Revision`; see also [`keys`] |
 //! | definitely not done, because the request is not valid or too large | 400, 413 |
 //! | definitely not done, because the caller is unknown or lacks a right | 401, 403 |
-//! | definitely not done, because the user has reached his rate limit | 429 |
+//! | definitely not done, because the user's rate limit is exceeded | 429 |
 //! | definitely not done, for another reason | 503 |
 //! | unknown: it may have been executed, or may be executed later, but at most once | 504 |
 
@@ -92,7 +92,8 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
             ReplyFormat::Written => keys::written(*revision, reply),
         },
         Outcome::NotDone { why: why @ WhyNotDone::Refused(Refusal::Denied(Denial::NoUser | Denial::Credentials)) } => {
-            // After a challenge for `Basic`, a browser would keep a password and send it for any page.
+            // Challenge with `Bearer`: with `Basic`, a browser would cache the password and send it on any page's
+            // behalf.
             Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
         }
         Outcome::NotDone { why } => {

@@ -19,9 +19,9 @@ use iosdb_gateway::{
     browsers::{self, AllowedHosts},
 };
 
-/// What to do with a request. Each route that reaches the state of the node says who may take it.
+/// How to handle a request. Each route that exposes node state specifies the authorization it requires.
 pub(super) enum Route {
-    /// Anyone gets this response.
+    /// Send this response, which needs no authorization.
     Respond(Response),
     /// Call [`render`] with the diagnostics of the node, if the caller has this right.
     Render(Option<Right>),
@@ -72,7 +72,7 @@ pub(super) fn route(
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
-        // The monitoring address exists for scrapers, and has no TLS to protect their passwords.
+        // Metrics need no login at the monitoring address, which has no TLS to protect a scraper's password.
         "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(Right::Monitor)),
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),

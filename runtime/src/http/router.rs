@@ -27,12 +27,12 @@ pub(crate) struct Router {
     version: Version,
     /// The reply format of each command that has no outcome yet.
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
-    /// Requests for pages whose right is being checked.
+    /// Page requests that are waiting for authorization.
     unchecked_pages: BTreeMap<HttpRequestId, Uri>,
     /// Requests that wait for [`Router::render_pages`].
     pending_pages: Vec<(HttpRequestId, Uri)>,
     metrics: GatewayMetrics,
-    /// The number of this router's thread: 0, or that of a worker.
+    /// This router's thread: 0 for the node's thread, or else the worker number.
     thread: usize,
 }
 

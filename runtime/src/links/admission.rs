@@ -1,4 +1,4 @@
-//! Which host may be which member, on links with TLS.
+//! Decides which hosts may claim which member ids on TLS links.
 //!
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
@@ -14,7 +14,7 @@ use iosdb_core::{NodeId, Span, Time};
 use iosdb_net::names::host_of;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a removed member is still served after its removal is complete.
+/// Grace period during which a member may still connect after its removal is complete.
 const FAREWELL: Span = Span::secs(3);
 
 pub(super) struct Admission {
@@ -47,7 +47,7 @@ impl Admission {
         }
     }
 
-    /// Sets the members of this epoch. For a member without an address, the file counts.
+    /// Sets the members of this epoch. A missing address is taken from the configuration file.
     pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>) {
         let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.in_file.get(&id)).cloned();
         let new = members.iter().filter_map(|(id, recorded)| Some((*id, address(*id, recorded)?))).collect();
@@ -58,7 +58,7 @@ impl Admission {
         }
     }
 
-    /// Records whether the latest change of members is still incomplete here.
+    /// Records whether a membership change is still in progress at this member.
     pub(super) fn set_changing(&mut self, now: Time, is_changing: bool) {
         self.is_changing = is_changing;
         self.has_settled |= !is_changing && !self.is_catching_up;

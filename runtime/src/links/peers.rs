@@ -51,8 +51,8 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of accepted connections without a Hello. When another arrives, the host that has the most of
-/// them loses its oldest. So a flood from one host cannot interrupt the handshake of a member.
+/// Maximum number of accepted connections without a Hello. When another arrives, the oldest such connection of the
+/// busiest host is closed. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
 /// Maximum number of links to non-members. Any sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
@@ -67,7 +67,7 @@ const CONNECT_TIMEOUT: Span = Span::secs(2);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
-/// Number of TLS failures that are logged before rate limiting begins. They might concern different peers.
+/// Number of TLS failures that are logged before rate limiting begins. Allows for several failing peers.
 const REFUSAL_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
@@ -221,8 +221,8 @@ impl Peers {
         self.next_deadline = Time::ZERO;
     }
 
-    /// Closes the links whose peer has lost its certificate or its admission. Call it about once a second.
-    /// `is_changing` says whether the latest change of members is still incomplete at this member.
+    /// Closes links whose peer is no longer admitted, or no longer has a valid certificate. Call about once a second.
+    /// `is_changing` says whether a membership change is still in progress at this member.
     pub(crate) fn check_links(&mut self, now: Time, is_changing: bool, inputs: &mut VecDeque<Input>) {
         self.admission.set_changing(now, is_changing);
         for (peer, number) in self.links.clone() {
@@ -232,7 +232,7 @@ impl Peers {
         }
     }
 
-    /// If a connection has TLS, checks that the certificate at its other end is good for the id `peer`.
+    /// On a TLS connection, checks that the remote certificate may claim the member id `peer`.
     fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
         let Some((tls, certificates)) = socket.stream.pipe.tls().zip(self.listener.certificates()) else {
@@ -512,7 +512,7 @@ impl Peers {
             LinkState::Dialing { peer, deadline } => match socket.stream.pipe.finish_connect() {
                 Ok(true) if socket.stream.pipe.tls().is_none() => self.dial_succeeded(now, number, peer, inputs),
                 Ok(true) if now < deadline => {
-                    // A flush sends the next part of the handshake.
+                    // Schedule a flush to send the next handshake message.
                     enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
                 }
                 Ok(true) => return self.close(now, number, "the TLS handshake takes too long", inputs),
@@ -569,7 +569,7 @@ impl Peers {
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
         if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
-            // The queue has an alert. If this fails, the other side only sees the end of the connection.
+            // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
             let (_, remote) = (socket.stream.pipe.flush(None), socket.remote);
             self.log_refusal(now, remote, why);
         }

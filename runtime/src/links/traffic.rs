@@ -12,7 +12,7 @@ pub(crate) struct Traffic {
     received_bytes: ByPeer<Counter>,
     failures: ByPeer<Counter>,
     round_trips: ByPeer<Histogram>,
-    /// The series of each peer, so that a message needs no lookup by label.
+    /// Cached metric handles per peer, to avoid a label lookup for each message.
     peers: BTreeMap<NodeId, PeerTraffic>,
 }
 
@@ -47,7 +47,7 @@ impl Traffic {
 
     pub(super) fn of(&mut self, peer: NodeId) -> &mut PeerTraffic {
         self.peers.entry(peer).or_insert_with(|| {
-            // `etcdctl member list` shows the same id.
+            // Format the id as `etcdctl member list` does.
             let [to, from] = ["To", "From"].map(|label| [(label, format!("{:x}", member_id(peer)))]);
             PeerTraffic {
                 sent_bytes: self.sent_bytes.get_or_create_owned(&to),
@@ -69,7 +69,7 @@ impl Traffic {
         }
     }
 
-    /// If only a later heartbeat is acknowledged, the timed one was lost and gives no round trip.
+    /// Records a round-trip sample. If a later heartbeat is acknowledged first, the timed one is discarded as lost.
     pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
         let peer = self.of(from);
         let is_covered = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;

@@ -4,7 +4,7 @@ use super::{LabeledSeries, Labels, Latency, Registry};
 use iosdb_gateway::{CODE_COUNT, CallCounts};
 use prometheus_client::metrics::counter::ConstCounter;
 
-/// The status codes by their numbers, spelled as in gRPC for Go.
+/// Status code names as grpc-go spells them, indexed by code.
 const CODES: [&str; CODE_COUNT] = [
     "OK",
     "Canceled",

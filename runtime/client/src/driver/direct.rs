@@ -28,7 +28,7 @@ const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The prefix of the error reported when a member of another cluster answers at an address.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
-/// The prefix of the errors reported when the two sides do not agree on TLS, or do not trust each other.
+/// Prefix of the error message for a TLS failure, such as a protocol mismatch or an untrusted certificate.
 pub const TLS_FAILED: &str = "no TLS connection";
 
 /// A node's client address, and how to connect to it. An address by itself converts to a target without TLS.
@@ -144,16 +144,18 @@ impl DirectConnection {
         Ok(Self { socket, tls: tls.map_err(AskError::NotDelivered)?, clock, deadline })
     }
 
-    /// Asks for the members, after a login if the process has a user. The answer comes once the password is verified.
+    /// Logs in with the default credentials, if any, and requests the member list. The response arrives only after the
+    /// password has been checked.
     fn handshake(&mut self) -> io::Result<ClientResponse> {
         let login = super::login::login_request(None, self.tls.is_some(), self.socket.peer_addr())?;
         Ok(self.exchange(login, &ClientRequest::new(0, Body::Members))?)
     }
 
-    /// Sends the only request of a new connection. A probe of an unknown port carries no password.
+    /// Sends the only request of a new connection. Skips the login if the request needs no authentication, so that
+    /// probing an unknown port never leaks a password.
     fn ask_first(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
-            // As without a login, this tells the caller that a process has accepted the connection.
+            // Report a failure as `NoAnswer`, because the connection itself was accepted.
             self.handshake().map_err(AskError::NoAnswer)?;
         }
         self.ask(request)
@@ -173,7 +175,7 @@ impl DirectConnection {
         self.send(&frame.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
     }
 
-    /// Sends `plain`, and whatever TLS has to send. During the handshake, the session holds `plain` back.
+    /// Sends `plain` and any pending TLS records. The session buffers `plain` until the handshake is complete.
     fn send(&mut self, plain: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return self.socket.write_all(plain) };
         tls.send(plain);
@@ -189,7 +191,7 @@ impl DirectConnection {
             if let Some(tls) = &mut self.tls {
                 decrypted.clear();
                 let received = tls.receive(bytes, |plain| decrypted.extend_from_slice(plain));
-                // After an error, the output is an alert that tells the member why.
+                // Flush even after an error, so that the member receives the TLS alert.
                 let sent = self.send(&[]);
                 received.map_err(|why| io::Error::other(format!("{TLS_FAILED}: {why}"))).and(sent)?;
                 bytes = &decrypted;

@@ -1,4 +1,4 @@
-//! The login with which a connection begins.
+//! Builds the login request that is sent first on each connection.
 
 use iosdb_core::{
     Credentials,
@@ -13,7 +13,7 @@ use std::{
     },
 };
 
-/// The error for a password that was not sent, because others could have read it.
+/// The error message when the client refuses to send a password in plaintext.
 pub const PASSWORD_NEEDS_TLS: &str = "a password needs TLS, or a loopback address";
 
 static DEFAULT: OnceLock<Credentials> = OnceLock::new();
@@ -25,8 +25,8 @@ pub fn set_default_credentials(credentials: Credentials) -> bool {
     DEFAULT.set(credentials).is_ok()
 }
 
-/// Lets all later connections of this process send a password to another machine without TLS. Anyone in the network
-/// can then read it.
+/// Opts in to sending passwords to remote hosts without TLS, for all later connections of this process. Anyone on the
+/// network can then read the passwords.
 pub fn allow_plaintext_passwords() {
     IS_PLAINTEXT_ALLOWED.store(true, Relaxed);
 }
@@ -35,7 +35,8 @@ pub(super) fn has_default() -> bool {
     DEFAULT.get().is_some()
 }
 
-/// The first request of a connection to `peer`, if there is a user. Fails if others could read the password.
+/// The login request for a connection to `peer`, or `None` without credentials. Fails if the password would cross the
+/// network in plaintext without an opt-in.
 pub(super) fn login_request(
     own: Option<&Credentials>,
     has_tls: bool,

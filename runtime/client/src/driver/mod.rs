@@ -15,8 +15,8 @@
 //!   may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
 //!
-//! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane adopts that cluster before
-//! its next step, so no two lanes can choose differently.
+//! All lanes belong to one cluster. Once a lane has confirmed the cluster id, every other lane adopts that id before
+//! its next step.
 //!
 //! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So a
 //! batch of answers takes one read, and the next batch of requests takes one write.
@@ -77,8 +77,8 @@ const POLL_EVENTS_MAX: usize = 256;
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// A member that sends no TCP acknowledgement for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum number of steps of TLS handshakes in one turn. If all were made at once, they could take longer than the
-/// timeout of an attempt, and then all would begin again.
+/// Maximum number of TLS handshake steps per turn. Without a limit, a burst of handshakes could outlast the attempt
+/// timeout, and all of them would restart.
 const HANDSHAKES_PER_TURN: usize = 4;
 /// Maximum number of lanes: each holds a session in the cluster.
 const LANES_MAX: usize = 4096;
@@ -142,7 +142,7 @@ pub struct Driver {
     timer: Timer,
     waker: Arc<Waker>,
     lanes: Vec<Lane>,
-    /// The cluster of all lanes, once one of them has confirmed it.
+    /// The cluster id that all lanes share, once one lane has confirmed it.
     cluster: Option<ClusterId>,
     routes: Routes,
     /// Resolves host names for the lanes that wait to connect.
@@ -253,7 +253,7 @@ impl Driver {
         })
     }
 
-    /// With `tls`, every connection uses TLS, also those to the addresses that the client learns from the members.
+    /// Enables TLS on every connection if `tls` is set, including connections to members that are discovered later.
     #[must_use]
     pub fn with_tls(self, tls: Option<Tls>) -> Self {
         Self { tls, ..self }
@@ -385,8 +385,8 @@ impl Driver {
         self.connection_errors.iter().map(|(address, error)| (address.as_str(), error.as_str()))
     }
 
-    /// Whether connections to all initial addresses fail and a different cluster answers at some address, as after a
-    /// restore. Only a request can show whether the client's own cluster still answers elsewhere.
+    /// Whether the cluster appears to have been replaced, as after a restore: all initial addresses fail, and some
+    /// address reports a different cluster id. This is only a hint; the original cluster may be reachable elsewhere.
     pub fn seems_replaced(&self) -> bool {
         self.connection_errors.values().any(|error| error.starts_with(OTHER_CLUSTER))
             && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
@@ -671,18 +671,18 @@ impl Driver {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
-        // A lane's answer may be queued behind those of other lanes, so tell all lanes that data is arriving.
+        // A lane's response may be queued behind responses for other lanes, so report progress to all lanes.
         let now = self.clock.now();
         if was_readable && now.since(*last_notified_at) >= PROGRESS_INTERVAL {
             *last_notified_at = now;
             lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
         }
-        // A TLS handshake answers what it has read.
+        // During a TLS handshake a read can queue output, so schedule a flush.
         if stream.queued() > 0 {
             enqueue_once(&mut self.connections_to_flush, has_unsent, key);
         }
         match read {
-            // The password may be right by the time of the next request, which logs in on a new connection.
+            // The credentials were rejected. Drop the connection, so that the next request retries the login.
             Ok(()) if is_logged_out => _ = self.drop_connection(key),
             Ok(()) if stream.is_readable() => {
                 *is_ready = true;

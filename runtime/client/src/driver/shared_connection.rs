@@ -54,9 +54,9 @@ impl SharedConnection {
         }
     }
 
-    /// The socket for a batched read, if data may be available. Returns `None` until the connection is established:
-    /// the socket reports a failed connection attempt only once, and a read would consume that error. A TLS
-    /// handshake may have to wait for a later turn, so it is left out too.
+    /// The socket for a batched read, if data may be available. Returns `None` until the connection is established: the
+    /// socket reports a failed connection attempt only once, and a read would consume that error. Also returns `None`
+    /// during the TLS handshake, whose reads may be deferred to a later turn.
     pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
         let pipe = self.stream.pipe();
         if self.is_established && !pipe.is_handshaking() { pipe.batch_read_socket() } else { None }

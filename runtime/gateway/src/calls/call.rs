@@ -1,4 +1,4 @@
-//! A call as its service sees it: the time, the member's status, and the messages from and to the client.
+//! The interface of a call for service methods: the clock, the member's status, and messages to and from the client.
 
 use super::{
     inbox::{CallEvent, Inbox},
@@ -25,7 +25,7 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 const GUARANTEED_SHARE_DIVISOR: usize = 64;
 /// A message of up to this many bytes is sent in one piece, even if it could share a part with others.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// How often a call that waits for memory looks whether there is room.
+/// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 /// The most [elements](json::count_elements) in one body.
 const JSON_ELEMENTS_MAX: usize = 1 << 17;
@@ -181,7 +181,7 @@ impl Call {
         self.inbox.borrow().received_count
     }
 
-    /// Reports the result of a call that only identifies a caller.
+    /// Reports the authenticated caller. Used by internal calls whose only job is to verify credentials.
     pub fn report_caller(&self, caller: Caller) {
         self.shared.borrow_mut().outputs.push(CallOutput::Identified(self.id, caller));
     }
@@ -224,7 +224,7 @@ impl Call {
         }
     }
 
-    /// The encoding of the events in `payload`. Calls `encode` unless another watch has just done so.
+    /// Returns the encoded events of `payload` from the cache that all watches share. Calls `encode` on a miss.
     pub fn encoded_events(&self, payload: &Bytes, encode: impl FnOnce(&Bytes) -> Bytes) -> Bytes {
         self.shared.borrow_mut().events.get_or_encode(payload, encode)
     }
@@ -256,13 +256,13 @@ impl Call {
         if is_too_long { Err(Error::reply_too_long(Limit::ClientsMemory, limit)) } else { Ok(()) }
     }
 
-    /// Like [`Call::charge_reply`], but first waits for other calls to leave room, for at most [`WAIT_TIMEOUT`]. A call
-    /// that holds memory does not wait, so that no two wait for each other.
+    /// Like [`Call::charge_reply`], but first waits up to [`WAIT_TIMEOUT`] for other calls to free memory. To avoid
+    /// deadlock, a call that already holds memory does not wait.
     pub async fn reserve_reply(&self, bytes: usize) -> Result<(), Error> {
         let (limits, deadline) = (self.limits(), self.now() + WAIT_TIMEOUT);
         let must_wait = || {
             let memory = &self.inbox.borrow().memory;
-            // The end of the request stays in the inbox, so even a call without buffers holds a few bytes.
+            // Compare with a threshold, not zero: the end-of-request event in the inbox always takes a few bytes.
             let others = memory.total() - memory.bytes;
             memory.bytes <= SMALL_REQUEST_BYTES && others > 0 && others + bytes > limits.request_memory_max
         };
@@ -272,7 +272,7 @@ impl Call {
         self.charge_reply(bytes)
     }
 
-    /// Counts `bytes`, which the call buffers for a later message, toward its memory until [`Call::release_memory`].
+    /// Charges `bytes` of buffered data to this call, until [`Call::release_memory`].
     pub fn charge_memory(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

@@ -1,8 +1,8 @@
-//! Finds out who the caller of a call is, and checks the rights that do not depend on keys.
+//! Authenticates the caller, and checks the rights that do not depend on keys.
 //!
-//! A token or a password becomes a user together with the version of that user's password. The store checks both
-//! whenever it executes a request, so nothing that is cached here outlives a new password or a deleted user. A stream
-//! does outlive its token.
+//! A token or password resolves to a user name and a password version. The store checks both on every request, so
+//! changing the password or deleting the user takes effect despite the caches here. An open stream, however, stays
+//! authenticated after its token expires.
 
 use super::{Call, inbox::Completion};
 use crate::{
@@ -29,16 +29,16 @@ const CACHE_TTL_DIVISOR: u64 = 10;
 const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
 const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
-/// What a method needs while authentication is on.
+/// The authorization that a method requires while authentication is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
     Nothing,
-    /// A user. The method gets all its data from requests to the store, which checks each of them.
+    /// Any authenticated user. The method accesses data only through the store, which authorizes each request.
     Store,
     Right(Right),
 }
 
-/// A token that the store has confirmed at this revision of users and roles.
+/// A token that the store has verified. The entry is valid only while the auth revision is unchanged.
 pub(super) struct CachedToken {
     user: String,
     version: u64,
@@ -53,7 +53,7 @@ pub(crate) fn credentials_of(headers: &HeaderMap) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// The rest of a header that begins with `scheme`, in any case.
+/// Strips the case-insensitive `scheme` prefix from an authorization header.
 fn strip_scheme<'h>(header: &'h str, scheme: &str) -> Option<&'h str> {
     header.split_once(' ').filter(|(first, _)| first.eq_ignore_ascii_case(scheme)).map(|(_, rest)| rest)
 }
@@ -68,7 +68,7 @@ impl Call {
         self.with_member(|member| member.auth)
     }
 
-    /// Sets the caller by the `credentials` of the call, and checks what its method needs.
+    /// Authenticates the call with `credentials`, and checks that the caller satisfies `need`.
     pub async fn admit(&mut self, credentials: Option<HeaderValue>, need: Need) -> Result<(), Error> {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
@@ -105,8 +105,8 @@ impl Call {
         if has_room { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
     }
 
-    /// Checks that the caller may make this read. This member may not know of a new right yet, so a denial counts only
-    /// after a linearizable read.
+    /// Checks that the caller may perform `read`. A local denial is confirmed by a linearizable read, because this
+    /// member may not have applied a recent grant yet.
     pub async fn authorize(&self, read: Bytes) -> Result<(), Error> {
         match self.execute(STALE, read.clone()).await {
             Err(error) if error.is_denial() => self.read_recent(read).await.map(drop),
@@ -114,7 +114,7 @@ impl Call {
         }
     }
 
-    /// Reads linearizably, or else from this member's state if it cannot reach a leader.
+    /// Reads linearizably, and falls back to a local read if no leader is reachable.
     async fn read_recent(&self, read: Bytes) -> Result<Bytes, Error> {
         match self.execute_or_read_locally(LINEARIZABLE, read.clone()).await {
             Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER => self.execute(STALE, read).await,
@@ -123,7 +123,7 @@ impl Call {
         .map(|(_, reply)| reply)
     }
 
-    /// The caller that a header stands for. Wrong credentials make a caller whom the store refuses.
+    /// Resolves an authorization header to a caller. Invalid credentials yield a caller marked as rejected.
     pub async fn identify(&self, header: &HeaderValue) -> Result<Caller, Error> {
         let header = header.to_str().unwrap_or_default();
         match strip_scheme(header, "Basic").map(decode_basic) {
@@ -134,7 +134,7 @@ impl Call {
         }
     }
 
-    /// The caller that a password stands for. A right password needs no quorum.
+    /// Resolves a user name and password to a caller. A correct password is verified locally, without a quorum.
     pub async fn log_in(&self, credentials: &Credentials) -> Result<Caller, Error> {
         let version = self.verify(credentials, &[false, true]).await?;
         Ok(self.caller_as(version.map(|version| (&*credentials.user, version))))
@@ -145,8 +145,8 @@ impl Call {
         logged_in.unwrap_or_else(|| self.caller.rejected())
     }
 
-    /// Returns the version of the password if it is right. For each of `attempts`, the hash is read again, and
-    /// linearizably if it is true.
+    /// Returns the password's version if the password is correct. Reads the stored hash once per element of `attempts`:
+    /// linearizably for `true`, locally for `false`.
     async fn verify(&self, credentials: &Credentials, attempts: &[bool]) -> Result<Option<u64>, Error> {
         let Credentials { user: name, password } = credentials;
         self.check_password(password)?;
@@ -167,17 +167,18 @@ impl Call {
             }
         }
         if refuted.is_some() {
-            // The name is left out, because people type their passwords there.
+            // Do not log the user name: people sometimes type their password in its place.
             tracing::warn!(target: "audit", caller = %self.caller, "a login has failed");
         }
         Ok(None)
     }
 
-    /// Verifies a password, and returns a new token: a secret, and the index of the log entry that has its hash.
+    /// Verifies a password and issues a token. A token consists of a secret and the log index at which the secret's
+    /// hash was stored.
     pub async fn issue_token(&self, credentials: &Credentials) -> Result<String, Error> {
         let is_off = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
         if !self.auth_status().is_enabled {
-            // This member may lag. A denial shows that authentication is on.
+            // This member may lag, so confirm with a fresh read. A denial implies that authentication is enabled.
             match self.read_recent(AuthRequest::Status.to_bytes()).await {
                 Ok(reply) if is_off(auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
                 Err(error) if !error.is_denial() => return Err(error),
@@ -201,7 +202,7 @@ impl Call {
         }
     }
 
-    /// The caller that a token stands for. A token that is in use is renewed.
+    /// Resolves a token to a caller, and renews the token once about half of its TTL has passed.
     async fn redeem(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
         let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
@@ -212,7 +213,7 @@ impl Call {
         {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
-        // A member that is behind the token must not judge it by its own state, even if it cannot reach a leader.
+        // If this member has not applied the token's log entry yet, a local read would reject a valid token.
         let mode = if index > applied { LINEARIZABLE } else { STALE };
         let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
         let Ok(AuthReply::Token { user, version, end, ttl }) = found else { return Ok(self.caller.rejected()) };
@@ -260,7 +261,7 @@ impl Call {
         auth_reply(&if is_recent { member.read_recent(read).await? } else { member.execute(STALE, read).await?.1 })
     }
 
-    /// This call, for requests that the member makes itself.
+    /// A handle to this call that sends requests with the member's own identity.
     fn as_member(&self) -> Call {
         self.with_caller(self.caller.as_member())
     }
@@ -270,7 +271,7 @@ impl Call {
     }
 }
 
-/// Any other reply is the brief form of a lost one, which counts as a timeout.
+/// Decodes the reply to an auth request. A placeholder for a reply that is no longer cached is reported as a timeout.
 pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
     AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
 }

@@ -89,7 +89,7 @@ impl Drop for Memory {
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// Whose share of all calls this one uses.
+    /// The tenant whose fair share this call counts against.
     pub tenant: iosdb_core::fair::Tenant,
     events: VecDeque<CallEvent>,
     pub completions: Vec<(RequestId, Completion)>,
@@ -106,7 +106,7 @@ pub(super) struct Inbox {
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
     pub watches: BTreeSet<RequestId>,
-    /// The call has opened a watch at some time.
+    /// Whether the call has ever opened a watch.
     pub has_watch_connection: bool,
     /// Bytes of the watch events among `events`.
     watch_bytes: usize,
@@ -152,8 +152,8 @@ impl Inbox {
         Some(message)
     }
 
-    /// The flow control of all watches of the call: they pause while more than `bytes_max` bytes of their events wait
-    /// here, until all those events are handled. Returns whether they may run, if that has changed.
+    /// Flow control for the call's watches: pauses them when more than `bytes_max` bytes of events are queued, and
+    /// resumes them when the queue has drained. Returns `Some(may_run)` if the state has changed.
     pub fn update_watch_flow(&mut self, bytes_max: usize) -> Option<bool> {
         let is_paused = self.watch_bytes > if self.are_watches_paused { 0 } else { bytes_max };
         (std::mem::replace(&mut self.are_watches_paused, is_paused) != is_paused).then_some(!is_paused)

@@ -1,4 +1,4 @@
-//! Limits the number of long replies in progress. Each holds a few pages, so further ones wait their turn.
+//! Limits the number of concurrent long replies, because each holds several pages in memory. Excess calls are queued.
 
 use super::{call::Call, state::Shared};
 use crate::{
@@ -20,7 +20,8 @@ use std::{
 
 /// The memory of one long range: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
-/// A range that has waited this long is refused. The ranges before it might never be read.
+/// How long a range waits for a permit before it is refused. Clients that stop reading could otherwise block it
+/// forever.
 pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl LongReplies {
     }
 }
 
-/// A call's permit for a long reply, or its place in the queue for one. Dropping it gives either up.
+/// A call's permit for a long reply, or its place in the queue for one. Released on drop.
 pub(crate) struct LongReply {
     call: CallId,
     tenant: Tenant,

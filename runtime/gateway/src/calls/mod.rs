@@ -92,13 +92,13 @@ impl Calls {
         self.shared.borrow_mut().version = version;
     }
 
-    /// Whether a further call of this caller may start.
+    /// Whether this caller may start another call.
     pub fn has_room(&self, caller: &Caller) -> bool {
         let shared = self.shared.borrow();
         shared.calls.has_room(caller.borrowed().tenant(), shared.limits.calls_max)
     }
 
-    /// Number of calls in the share of this caller.
+    /// Number of calls that count against this caller's fair share.
     pub fn count_of(&self, caller: &Caller) -> usize {
         self.shared.borrow().calls.of(caller.borrowed().tenant())
     }
@@ -304,7 +304,8 @@ impl Calls {
 
     /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
     pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
-        // A follower would forward the write of a stranger into the log. A read gets the same denial.
+        // Keep unauthenticated writes out of the log, into which a follower would forward them. Submit a read instead,
+        // which gets the same denial.
         let is_write = request.execution_mode == ExecutionMode::Write;
         let (recipient, request) = if is_write && self.is_auth_enabled() && request.caller.borrowed().user().is_none() {
             let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), AuthRequest::Status.to_bytes());

@@ -39,7 +39,7 @@ pub(crate) enum CallOutput {
 pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
-    /// The driver, whose write is not submitted because its caller has no user.
+    /// The driver, for an unauthenticated write that was replaced by a read to obtain the denial.
     Stranger(HttpRequestId),
     Compactor,
 }

@@ -109,7 +109,7 @@ impl Stream {
         events.push(Event::Cancel { stream });
     }
 
-    /// Ends the stream without a response, or without the rest of it.
+    /// Resets the stream, and discards any unsent part of the response.
     pub fn reset(mut self) {
         self.responder.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
     }

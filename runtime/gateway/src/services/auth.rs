@@ -23,7 +23,7 @@ async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<Respon
     let (revision, reply) = match call.execute(mode, request.to_bytes()).await {
         Err(error) if error == Refusal::Invalid(NEEDS_UPGRADE.into()).into() => {
             cluster::change(call, Edit { level: USERS_LEVEL, ..Edit::default() }).await?;
-            // After this read, the state of this member has the new level.
+            // Read barrier: wait until this member has applied the new level.
             call.current_revision().await?;
             call.execute(mode, request.to_bytes()).await?
         }
@@ -37,7 +37,7 @@ async fn names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<Response
     Ok((header, names))
 }
 
-/// A member that has never seen a user answers this and [`status`] by itself.
+/// If no user has ever existed, the member answers locally, as it does for [`status`].
 pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Error> {
     let has_users = call.auth_status().revision > 0;
     let header = if has_users { execute(call, AuthRequest::Disable).await?.0 } else { call.local_header() };
@@ -58,8 +58,8 @@ pub async fn authenticate(call: &Call, login: pb::AuthenticateRequest) -> Result
     Ok(pb::AuthenticateResponse { header: call.local_header(), token })
 }
 
-/// The hash to store. `hashed` is a bcrypt hash in base64, and counts only without a `password`. An empty password
-/// is no password.
+/// The password hash to store. `hashed` is a base64-encoded bcrypt hash, used only if `password` is empty. Returns
+/// `None` if both are empty.
 async fn hash(call: &Call, password: String, hashed: &str) -> Result<Option<String>, Error> {
     if !password.is_empty() {
         return call.hash_password(password).await.map(Some);

@@ -125,7 +125,7 @@ pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
 /// Waits until the epoch of `change` is in force at this member. The change might not have been proposed at all.
 async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Roster, Error> {
     loop {
-        // A denial would tell the client that nothing was done.
+        // The change may still take effect, so report a denial as a timeout, whose outcome is unknown.
         let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match roster.progress_of(change) {
             ChangeProgress::Done => return Ok(roster),

@@ -62,7 +62,7 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     Ok(())
 }
 
-/// Reads the first page. A long reply also needs a permit, and holds no page while it waits for one.
+/// Reads the first page. A long reply also needs a permit; the page is dropped if the call has to wait for the permit.
 async fn begin_read<T>(
     call: &Call,
     read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,
@@ -177,7 +177,7 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     };
     match result {
         Ok((revision, partial, _permit)) => partial.reply(call, revision).await,
-        // The refused transaction has changed nothing.
+        // The refused transaction has changed nothing, so it is safe to retry as a large write.
         Err(error) if error == error::REQUEST_TOO_LARGE => {
             Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await
         }

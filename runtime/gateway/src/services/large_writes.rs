@@ -2,10 +2,11 @@
 //!
 //! Every member builds the reply to a write, and keeps it for retries, so the store refuses a write with a long reply.
 //! The gateway then executes the write as a large request, without its ranges and previous entries, and reads those
-//! from the history afterwards. The write is still atomic, and each read sees the state that it would have seen in it.
+//! from the history afterwards. The write is still atomic, and each read sees the state that it would have seen inside
+//! the transaction.
 //!
-//! A read-only transaction with conditions on very many keys takes the same path, because members expect a long pause
-//! only from the log.
+//! A read-only transaction with conditions on very many keys takes the same path, because peers tolerate a long pause
+//! only while a log entry is being executed.
 
 use super::{
     kv::execute_transaction,
@@ -42,7 +43,7 @@ pub(super) async fn transaction(call: &Call, transaction: &TxnRequest, has_overl
     partial.reply(call, revision).await.map_err(|error| Error::results_lost(&error))
 }
 
-/// Returns the revision after the transaction, the response without headers, and the permit for its pairs.
+/// Returns the revision after the transaction, the response without headers, and the permit for a long reply.
 async fn execute(
     call: &Call,
     transaction: &TxnRequest,
@@ -50,7 +51,7 @@ async fn execute(
 ) -> Result<(Revision, PartialTxn, Option<LongReply>), Error> {
     let mut write = transaction.clone();
     remove_reads(&mut write);
-    // The wait comes before the write, so that a call that waits in vain has changed nothing.
+    // Acquire the permit before writing, so that a call that times out here has changed nothing.
     let mut permit = (write != *transaction).then(|| LongReply::request(call));
     if let Some(permit) = &mut permit {
         permit.wait(call).await?;
@@ -71,7 +72,7 @@ fn remove_reads(transaction: &mut TxnRequest) {
     let operations = transaction.success.iter_mut().chain(&mut transaction.failure);
     for request in operations.filter_map(|operation| operation.request.as_mut()) {
         match request {
-            // A count of one key remains, because a range with an invalid revision must fail the transaction.
+            // Keep a cheap single-key count, because a range with an invalid revision must still fail the transaction.
             Request::RequestRange(range) => {
                 let (key, revision) = (range.key.clone(), range.revision);
                 *range = RangeRequest { key, revision, count_only: true, ..Default::default() };
@@ -83,7 +84,7 @@ fn remove_reads(transaction: &mut TxnRequest) {
     }
 }
 
-/// Collects the operations that were executed, in their order, except for nested transactions themselves.
+/// Collects the executed operations in order, flattening nested transactions.
 fn collect_executed<'t>(
     transaction: &'t TxnRequest,
     response: &'t TxnResponse,
@@ -110,7 +111,7 @@ fn changes_of(response: &Response) -> u64 {
     }
 }
 
-/// What [`remove_reads`] removes from an operation, as a read of the state right before that operation.
+/// The read that [`remove_reads`] strips from an operation. It must run against the state just before that operation.
 fn removed_read(request: &Request) -> Option<RangeRequest> {
     match request {
         Request::RequestRange(range) => Some(range.clone()),

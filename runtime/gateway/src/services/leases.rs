@@ -99,7 +99,7 @@ async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeTo
     }
 }
 
-/// The store has only the current keys of a lease. So this searches all keys, which can be read at one revision.
+/// The store's index of a lease's keys has no history. To page at a fixed revision, scan all keys and filter by lease.
 async fn reply_with_many_keys(call: &Call, id: i64) -> Result<(), Error> {
     let mut permit = LongReply::request(call);
     permit.wait(call).await?;

@@ -1,7 +1,7 @@
 //! Messages that are too long to be held in memory.
 //!
-//! gRPC needs the length of a message first, and protobuf that of each nested message. So the ranges in a long message
-//! are read twice: once to measure them, and once to send them as fast as the client reads.
+//! Both gRPC messages and nested protobuf messages are length-prefixed. So the ranges in a long message are read twice:
+//! once to measure them, and once to send them as fast as the client reads.
 
 use super::long_ranges::Pages;
 use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, refusals::Limit, transport::ReplyPart};
@@ -11,7 +11,7 @@ use prost::{
     encoding::{self, WireType},
 };
 
-/// How the pairs of a range appear in a message. `tag` is the number of the field.
+/// How the key-value pairs of a range are encoded in a message. `tag` is the protobuf field number.
 #[derive(Clone, Copy)]
 pub(super) enum Items {
     Pairs {
@@ -53,7 +53,7 @@ enum Piece {
     Unread { pages: Box<Pages>, items: Items, length: usize },
 }
 
-/// The encoding of a message, with gaps for its ranges. Fields must be added in the order of their numbers.
+/// An encoded message with placeholders for its ranges. Fields must be added in field number order.
 #[derive(Default)]
 pub(super) struct LongMessage {
     pieces: Vec<Piece>,
@@ -77,7 +77,7 @@ impl LongMessage {
         self.pieces.push(Piece::Encoded(bytes));
     }
 
-    /// Adds the pairs of a range, and reads them to measure them. Returns the pages in their state after the last one.
+    /// Adds a range, and reads it once to measure its encoded length. Returns the exhausted cursor of that read.
     pub async fn add_range(&mut self, call: &Call, pages: Pages, items: Items) -> Result<Pages, Error> {
         let (mut measured, mut length) = (pages.clone(), 0);
         while let Some(pairs) = measured.next(call).await? {
@@ -116,7 +116,7 @@ impl LongMessage {
             }
             call.wait_for_capacity().await;
         };
-        // Short pieces are sent together.
+        // Coalesce short pieces into one send.
         let mut unsent = Vec::new();
         for piece in self.pieces {
             match piece {

@@ -21,10 +21,10 @@ use bytes::Bytes;
 use iosdb_store::{Keys, Order, Range, SortBy};
 use std::rc::Rc;
 
-/// A page of sorted pairs ends when they take this much memory. Its keys then fit into one request to the store.
+/// Maximum memory of one page of sorted pairs. Small enough that the page's keys fit into one store request.
 const SORTED_PAGE_BYTES: usize = 128 << 10;
 
-/// A position in a range. A clone reads the same pairs again.
+/// A cursor over the pages of a range. A clone reads the same pairs again.
 #[derive(Clone)]
 pub(super) struct Pages {
     request: RangeRequest,
@@ -36,7 +36,7 @@ pub(super) struct Pages {
 
 #[derive(Clone)]
 enum Source {
-    /// The pages of the scan itself.
+    /// Pages come directly from the scan.
     Ascending,
     /// The first key and the number of pairs of each unread page, and how many pairs the `limit` still allows.
     Descending {
@@ -51,7 +51,7 @@ enum Source {
 }
 
 impl Pages {
-    /// `begun` has the first page in `snapshot`, if that was read already.
+    /// `begun` holds the first page, if it was already read at `snapshot`.
     pub async fn open(
         call: &Call,
         request: RangeRequest,
@@ -114,13 +114,13 @@ impl Pages {
         }
     }
 
-    /// The fields `more` and `count`, after the last page.
+    /// Returns a response with `more` and `count` set. Call this after the last page.
     pub async fn totals(mut self, call: &Call) -> Result<RangeResponse, Error> {
         self.scan.count_remaining(call, &self.request, self.snapshot).await?;
         Ok(self.scan.finish(&self.request))
     }
 
-    /// The response with all these pages.
+    /// Builds the range response from all pages.
     pub async fn response(self, call: &Call, header: Option<ResponseHeader>) -> Result<LongMessage, Error> {
         let mut message = LongMessage::new(&RangeResponse { header, ..Default::default() });
         let measured = message.add_range(call, self, Items::Pairs { tag: 2 }).await?;
@@ -129,7 +129,7 @@ impl Pages {
     }
 }
 
-/// The first pairs that fit into [`SORTED_PAGE_BYTES`], and at least one if there are any.
+/// The longest prefix of `pairs` that fits into [`SORTED_PAGE_BYTES`], but at least one pair unless `pairs` is empty.
 fn first_page(pairs: &[KeyValue]) -> &[KeyValue] {
     let mut bytes = 0;
     let fitting = pairs.iter().take_while(|pair| {
@@ -139,7 +139,7 @@ fn first_page(pairs: &[KeyValue]) -> &[KeyValue] {
     &pairs[..fitting.count().max(1).min(pairs.len())]
 }
 
-/// Reads as many of the first pairs as fit into one reply of the store.
+/// Reads the values for the longest prefix of `pairs` that fits into one store reply.
 async fn read_values(call: &Call, pairs: &[KeyValue], snapshot: Snapshot) -> Result<Vec<KeyValue>, Error> {
     let reply = snapshot.read(call, pairs.iter().map(|pair| Range::new(Keys::One(&pair.key)))).await?;
     let found = results(&reply)?.into_iter().map_while(|result| ranges::expect_found(Some(result)).ok()?.first());

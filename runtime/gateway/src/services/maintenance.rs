@@ -107,7 +107,7 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
 }
 
 pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
-    // Only the header says which revision was hashed. The store may have moved on since the first page.
+    // Put the hashed revision in the header, not the current one: the response has no other field for it.
     let (hash, at, _) = hash_at(call, Revision(0)).await?;
     Ok(HashResponse { header: call.header(at), hash })
 }

@@ -41,7 +41,7 @@ macro_rules! methods {
         /// The paths of all gRPC methods that are served.
         pub const METHODS: &[&str] = &[$($path,)*];
 
-        /// Returns what the gRPC method at `path` needs, and the function that serves it. JSON has the same methods.
+        /// Returns the required authorization and the handler for the method at `path`, for both gRPC and JSON.
         pub(crate) fn find(path: &str) -> Option<(Need, Serve)> {
             match path {
                 $($path => Some(($need, |call| Box::pin($serve(call, $function)))),)*
@@ -116,7 +116,7 @@ async fn unary<Q: Message + Default, R: Message>(
     Ok(())
 }
 
-/// Serves a method with one request, which sends its reply itself.
+/// Serves a unary method whose handler sends the reply itself.
 async fn long_unary<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,

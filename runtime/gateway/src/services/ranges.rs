@@ -4,8 +4,8 @@
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
 //! operation.
 //!
-//! The store can sort only what fits into one reply. So the store sorts ranges whose request has a `limit`, and the
-//! gateway sorts the others, and those that are too large for the store despite their `limit`.
+//! The store can sort only what fits into one reply. So the store sorts a range only if it has a `limit` and the result
+//! fits. The gateway sorts all other ranges.
 //!
 //! A response with several pages is never held in memory: see [`super::long_ranges`].
 
@@ -154,7 +154,8 @@ pub(super) fn order(request: &RangeRequest) -> Order {
     Order { by, descending: request.sort_order() == SortOrder::Descend }
 }
 
-/// The state that the pages of a range read: a revision, and a number of changes of the next revision.
+/// The point in history at which all pages of a range are read: `revision`, plus the first `changes` changes of the
+/// next revision.
 #[derive(Clone, Copy)]
 pub(super) struct Snapshot {
     pub revision: Revision,
@@ -166,12 +167,12 @@ impl Snapshot {
         Self { revision, changes: 0 }
     }
 
-    /// The state that `request` reads. A range that names its own revision sees no change of its transaction.
+    /// The snapshot for `request`. A range with an explicit revision does not see its own transaction's writes.
     pub fn of(self, request: &RangeRequest) -> Self {
         if request.revision > 0 { Self::at(Revision(request.revision.cast_unsigned())) } else { self }
     }
 
-    /// Reads one page. This member has executed the revision, so it needs no other member.
+    /// Reads one page locally, which is safe because this member has already applied the revision.
     pub async fn read(self, call: &Call, ranges: impl IntoIterator<Item = Range<'_>>) -> Result<Bytes, Error> {
         let mut request = Vec::new();
         for range in ranges {
@@ -222,7 +223,7 @@ fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
-/// The pair in memory of its own, so that its page can be freed.
+/// Deep-copies a pair, so that its page can be freed.
 fn copy_of(pair: KeyValue) -> KeyValue {
     KeyValue { key: Bytes::copy_from_slice(&pair.key), value: Bytes::copy_from_slice(&pair.value), ..pair }
 }
@@ -243,7 +244,8 @@ impl PartialRange {
         if request.count_only {
             return self.add_count(reply, found);
         }
-        // If most of the page is the next key, the pairs must not keep it alive: only their own bytes are counted.
+        // If the continuation key takes up most of the page, copy the pairs out. Otherwise they would pin a buffer much
+        // larger than the bytes they are charged for.
         let keep = if found.next.len() > reply.len() / 2 { copy_of } else { std::convert::identity };
         self.response.kvs.extend(found.pairs.items().map(|pair| keep(key_value(reply, pair))));
         self.returned += found.count;
@@ -257,7 +259,7 @@ impl PartialRange {
         if request.limit > 0 && self.returned > request.limit.cast_unsigned() {
             self.response.more = true;
             if !self.strategy.sorts_in_gateway(request) {
-                // The extra key has shown that there are more.
+                // Drop the extra key, which was read only to determine `more`.
                 self.response.kvs.pop();
             }
         }
@@ -281,7 +283,7 @@ impl PartialRange {
         Ok(true)
     }
 
-    /// Takes the pairs that were read, or else reads those of the next page. Returns `None` if there is none.
+    /// Takes the buffered pairs, or else reads the next page. Returns `None` after the last page.
     pub async fn next_page(
         &mut self,
         call: &Call,
@@ -319,7 +321,7 @@ impl PartialRange {
         snapshot: Snapshot,
     ) -> Result<Vec<KeyValue>, Error> {
         let (mut charged_pairs, mut charged_bytes) = (0, 0);
-        // With a limit or a filter, the number of keys says little about the number of pairs in memory.
+        // Reserve memory up front only without a limit or filter, when the key count predicts the result size.
         let (mut may_reserve, mut reserved_bytes) = (request.limit <= 0 && !is_filtered(request), 0);
         while self.read_page(call, request, snapshot).await? {
             if std::mem::take(&mut may_reserve) && self.is_long() {
@@ -338,8 +340,8 @@ impl PartialRange {
         Ok(std::mem::take(&mut self.response.kvs))
     }
 
-    /// Waits until there is room for all pairs, and allocates it at once: a growing vector would leave as much again
-    /// with the allocator. Returns the charged bytes, which include no keys and values.
+    /// Waits for enough memory for all pairs, and allocates the vector once: growing it step by step could double the
+    /// footprint. Returns the bytes charged, excluding keys and values.
     async fn reserve_all(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<usize, Error> {
         let mut counted = Self::unread(&RangeRequest { count_only: true, ..request.clone() }, self.strategy);
         counted.count_remaining(call, request, snapshot).await?;

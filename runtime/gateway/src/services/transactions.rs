@@ -61,7 +61,7 @@ fn nested_messages(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 /// Validates a transaction. Returns whether it might both put and delete the same key. etcd accepts such an overlap in
 /// some cases. `list_max` is the maximum number of compares, and of operations in each branch.
 pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, Error> {
-    // The transaction itself counts, and so does the permission that a large one needs.
+    // Two extra operations: the transaction itself, and the marker that allows a large request.
     let count = 2 + check_operations(transaction, list_max)?;
     // The next check compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
@@ -266,7 +266,7 @@ fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
 
 // ---- Responses.
 
-/// The pairs that a response still lacks: those of a range, or the previous ones of a write.
+/// Key-value pairs that remain to be read for a response: the result of a range, or the previous values of a write.
 pub(super) struct Unread {
     pub range: RangeRequest,
     pub snapshot: Snapshot,
@@ -274,10 +274,11 @@ pub(super) struct Unread {
     pub begun: Option<PartialRange>,
 }
 
-/// A response whose operations may lack their pairs.
+/// A transaction response in which some key-value pairs remain to be read.
 pub(super) struct PartialTxn {
     pub response: TxnResponse,
-    /// By the position of the operation among the executed ones, which do not include transactions. In that order.
+    /// The outstanding reads, sorted by the index of their operation among the executed ones. Nested transactions are
+    /// flattened for this numbering.
     pub unread: VecDeque<(usize, Unread)>,
 }
 
@@ -358,7 +359,7 @@ async fn long_transaction(
     let responses = std::mem::take(&mut transaction.responses);
     let mut message = LongMessage::new(&transaction);
     for response in responses.into_iter().filter_map(|operation| operation.response) {
-        // The numbers of the fields of `ResponseOp`.
+        // The protobuf field numbers in `ResponseOp`.
         let tag = match response {
             Response::ResponseRange(_) => 1,
             Response::ResponsePut(_) => 2,
@@ -379,7 +380,7 @@ async fn long_transaction(
     Ok(message)
 }
 
-/// The response to a range, a put or a deletion, with the pairs that it lacks.
+/// Builds the response to a range, put or deletion, and fills in its unread pairs.
 pub(super) async fn long_operation(
     call: &Call,
     response: Response,
@@ -389,7 +390,7 @@ pub(super) async fn long_operation(
         Some(Unread { range, snapshot, begun }) => Some(Pages::open(call, range, snapshot, begun).await?),
         None => None,
     };
-    // The numbers are those of `prev_kv` and `prev_kvs`.
+    // The tags are the field numbers of `prev_kv` and `prev_kvs`.
     let (mut message, previous) = match (response, pages) {
         (Response::ResponseRange(range), Some(pages)) => return pages.response(call, range.header).await,
         (Response::ResponseRange(range), None) => (LongMessage::new(&range), None),

@@ -213,12 +213,13 @@ impl WatchStream<'_> {
         Ok(())
     }
 
-    /// Why the caller may not watch `keys`. The member checks the watch too, but only after its `created` response.
+    /// Returns an error if the caller may not watch `keys`. The node checks this too, but only after the `created`
+    /// response has been sent.
     async fn denial(&self, keys: Keys<'_>) -> Option<Error> {
         if !self.call.auth_status().is_enabled {
             return None;
         }
-        // A branch needs its rights even if it is not taken.
+        // The store authorizes both branches, so a read in the untaken branch checks access without being executed.
         let read = request(Transaction::default().otherwise(Operation::count(keys)).operation());
         self.call.authorize(read).await.err().filter(Error::is_denial)
     }
@@ -461,7 +462,7 @@ impl StreamWatch {
     }
 }
 
-/// A denial as the Go client of etcd expects it in a response.
+/// Formats a denial as the `cancel_reason` that etcd's Go client expects.
 fn cancel_reason(denial: &Error) -> String {
     format!("rpc error: code = {:?} desc = {}", denial.code, denial.text)
 }
@@ -479,7 +480,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
                 call.send_with(&WatchResponse { fragment: true, ..base.clone() }, std::mem::take(&mut events)).await;
                 (size, end) = (0, 0);
             }
-            // The number of the field takes one byte.
+            // Skip the one-byte field tag.
             let length = prost::decode_length_delimiter(&encoded[end + 1..]).expect("the gateway encoded the event");
             (size, end) = (size + length, end + 1 + prost::length_delimiter_len(length) + length);
         }

@@ -6,8 +6,9 @@
 //! ordinary ones. The first session is kept for urgent requests, so that leases are kept alive and health checks
 //! answered under any load.
 //!
-//! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Neither do watches: each call
-//! has a [connection](watch_connection) for its watches, so that the node can pause all of them together.
+//! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
+//! either: each call has a [connection](watch_connection) for its watches, so that the node can pause all of them
+//! together.
 
 mod session;
 
@@ -128,8 +129,8 @@ impl Sessions {
         self.pool[index].step(now, input, &mut self.outbox);
     }
 
-    /// The index of the session for a request, which may be beyond the pool. Low indexes come first, so that a low load
-    /// needs few sessions.
+    /// Picks the session for a request. An index past the end of the pool means a new session. Prefers low indexes, so
+    /// that a light load uses few sessions.
     fn choose(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
         let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
         let is_own = |index: &usize| self.uses[*index] == (tenant, is_urgent);

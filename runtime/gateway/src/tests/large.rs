@@ -219,7 +219,7 @@ fn sorted_ranges_wait_for_memory_for_their_keys() {
         let puts: Vec<_> = keys.iter().map(|key| Operation::put(key.as_bytes(), &[0; 20])).collect();
         world.execute(Access::Write, &encode_list(&puts)).unwrap();
     }
-    // There are two permits for long replies, but there is room for the keys of only one: 10 MB.
+    // There are two permits for long replies, but only enough memory for one reply's keys (10 MB).
     world.reconnect_with(Limits { request_memory_max: 12 * MIB, ..Limits::default() });
     let mut calls = [(); 2].map(|()| world.open("/etcdserverpb.KV/Range", &[]));
     calls.iter_mut().for_each(|call| call.send(&RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() }));

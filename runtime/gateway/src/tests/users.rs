@@ -1,4 +1,4 @@
-//! What the gateway itself does for users. The fake node checks no rights.
+//! Tests of authentication in the gateway. The fake node does no authorization.
 
 use super::{CONNECTION, World, limits::put};
 use crate::{

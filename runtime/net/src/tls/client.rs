@@ -19,7 +19,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// A new connection reads the files again, unless they were read within this time.
+/// Minimum interval between reloads of the files. New connections trigger the reloads.
 const READ_INTERVAL: Span = Span::secs(1);
 
 /// The TLS files of a client of Ios, in PEM format. Clones are cheap.
@@ -108,7 +108,7 @@ pub fn client_config(
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![alpn.to_vec()];
-    // A resumed session would skip the check of the server's certificate.
+    // Disable resumption, which would skip verification of the server's certificate.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

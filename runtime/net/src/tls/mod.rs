@@ -1,7 +1,7 @@
 //! TLS for a [`Pipe`](crate::Pipe), as server and as client.
 //!
-//! A [`Session`] is a state machine over bytes. [`Certificates`] has the files of a member and [`ClientTls`] those of a
-//! client. Both reload them when they change. [`verify`] checks the certificates of the other side.
+//! A [`Session`] is a state machine over bytes. [`Certificates`] holds a member's certificates, and [`ClientTls`] a
+//! client's. Both reload their files on change. [`verify`] checks the certificates of the other side.
 
 mod certificate;
 mod client;
@@ -47,12 +47,12 @@ const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -
 /// The option to append to [`HOW_TO_ISSUE`] for a server certificate.
 const SERVER_NAME_OPTION: &str = " -addext subjectAltName=IP:ADDRESS";
 
-/// The steps by which a running cluster turns on TLS. Every member takes one step before any takes the next.
+/// The stages of a rolling migration to TLS. All members must reach one stage before any moves on to the next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum TlsMode {
     /// The port serves connections with and without TLS.
     Accept,
-    /// The port still serves both, but the member chooses TLS wherever it has the choice.
+    /// The port still accepts plaintext, but the member itself uses TLS wherever it can.
     Prefer,
     /// The port serves only TLS.
     #[default]
@@ -67,16 +67,16 @@ pub struct TlsSettings {
     pub certificate: PathBuf,
     /// The private key of `certificate`.
     pub key: PathBuf,
-    /// Certificates of authorities. If this is set, the other side needs a certificate issued by one of them.
+    /// CA certificates. If set, the other side must present a certificate issued by one of these CAs.
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
     pub revoked: Option<PathBuf>,
-    /// The authorities of the other kind of port, if they must have nothing in common with `ca`.
+    /// The CA file of the other kind of port (peer or client), if those CAs must be independent of `ca`.
     pub unrelated_ca: Option<PathBuf>,
-    /// The common names of members, at a port for clients. With one authority for both, the certificate of a member
-    /// passes there too, but it must not make its holder the user who happens to have that name.
+    /// For client ports: the common names of members, which never authenticate a user. With a shared CA, a member's
+    /// certificate would otherwise log in as a user of the same name.
     pub member_names: Vec<String>,
-    /// Present at the port for members, which needs `ca`.
+    /// Set only for the peer port. Requires `ca`.
     pub peers: Option<PeerRules>,
 }
 
@@ -112,7 +112,7 @@ struct LoadedFiles {
     chain: Vec<Certificate>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
-    /// The common names that never identify a user, because members have them.
+    /// The common names of members, which never authenticate a user.
     member_names: Vec<String>,
 }
 
@@ -146,7 +146,7 @@ impl TlsSettings {
             Some(_) => vec![peers::PEER_ALPN.to_vec()],
             None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()],
         };
-        // A resumed session would skip the check of a certificate that has expired meanwhile.
+        // Disable resumption, which would accept a certificate that has expired since the first handshake.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
         let member_names = self.member_names.clone();

@@ -1,7 +1,7 @@
-//! TLS between members. Both ends of a link present a certificate, and check that of the other in the same way.
+//! Mutual TLS between members. Both ends of a link apply the same checks to the peer's certificate.
 //!
-//! The handshake does not check host names. Which host may be which member changes with the cluster's configuration, so
-//! the owner of the link asks [`Session::is_valid_for`](super::Session::is_valid_for), whichever end has connected.
+//! The handshake does not check host names, because the mapping from hosts to members changes with the cluster's
+//! configuration. Instead, both ends call [`Session::is_valid_for`](super::Session::is_valid_for) afterwards.
 
 use super::{
     Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider, read,
@@ -23,13 +23,13 @@ use std::{
     sync::Arc,
 };
 
-/// The name of the protocol between members in a TLS handshake.
+/// The ALPN identifier of the peer protocol.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 
-/// The settings that only the port for members has.
+/// Settings specific to the peer port.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerRules {
-    /// Unless this is empty, a member's certificate must have one of these common names.
+    /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
     /// A file with the members that may connect although the cluster does not list them: `ID HOST` on each line.
     pub admitted: Option<PathBuf>,
@@ -56,8 +56,8 @@ fn parse_admission(line: &str) -> Option<(NodeId, String)> {
 }
 
 impl TlsSettings {
-    /// Fails if an authority in [`TlsSettings::unrelated_ca`] is among the `trusted` ones, or if one of the two has
-    /// issued the other. Then a client's certificate could pass for a member's, or the reverse.
+    /// Fails if a CA in [`TlsSettings::unrelated_ca`] and a `trusted` CA are the same, or one has issued the other. A
+    /// client certificate could then be used as a member certificate, or vice versa.
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
         if are_related(trusted, &certificates(path, &contents[path])?) {
@@ -76,12 +76,12 @@ fn are_related(first: &[Certificate], second: &[Certificate]) -> bool {
     pairs.any(|(a, b)| a.key_info == b.key_info || a.is_signed_by(b, algorithms) || b.is_signed_by(a, algorithms))
 }
 
-/// Whether two files have an authority in common, or an authority in one has issued one in the other.
+/// Whether two CA files are related: they share a CA, or a CA in one file has issued a CA in the other.
 pub fn share_authority(first: &Path, second: &Path) -> Result<bool, TlsFileError> {
     Ok(are_related(&certificates(first, &read(first)?)?, &certificates(second, &read(second)?)?))
 }
 
-/// The configuration with which a member connects to another.
+/// The TLS configuration for outgoing peer connections.
 pub(super) fn dialer(verifier: Arc<ClientVerifier>, identity: Arc<SingleCertAndKey>) -> Arc<ClientConfig> {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
@@ -91,7 +91,7 @@ pub(super) fn dialer(verifier: Arc<ClientVerifier>, identity: Arc<SingleCertAndK
     Arc::new(config)
 }
 
-/// Verifies the member that listens like one that connects.
+/// Verifies a peer's server certificate by the same rules as a peer's client certificate.
 #[derive(Debug)]
 struct ListeningPeer(Arc<ClientVerifier>);
 

@@ -122,8 +122,8 @@ impl Certificates {
         Ok(Session::new(connection.into(), side).checked_by(self, &loaded))
     }
 
-    /// This member's side of a connection that it makes to the member at `address`, a `host:port`. Fails if these are
-    /// the certificates of a port for clients.
+    /// Creates the session for an outgoing connection to the peer at `address`, a `host:port`. Fails if these
+    /// certificates belong to a client port.
     pub fn session_to(&self, address: &str) -> io::Result<Session> {
         let loaded = self.loaded();
         let config = loaded.dialer.clone().ok_or_else(|| io::Error::other("the certificates are not for members"))?;
@@ -146,7 +146,7 @@ enum Defect {
     Name,
     /// The file of client authorities has no authority that is valid now.
     NoAuthority,
-    /// Members with the same files would refuse this member.
+    /// Peers with the same TLS settings would reject this member's certificate.
     Refused,
 }
 
@@ -312,7 +312,8 @@ impl LoadedFiles {
         std::iter::successors(self.chain.first(), issuer).take(self.chain.len()).collect()
     }
 
-    /// If these are the files for other members: why a member with the same files would refuse this one.
+    /// For the peer port: checks this member's certificate with its own verifier, and returns why peers would reject
+    /// it.
     fn refusal_by_peers(&self, unix_seconds: u64) -> Option<String> {
         let verifier = self.verifier.as_ref().filter(|_| self.dialer.is_some())?;
         let chain: Vec<CertificateDer<'_>> = self.chain.iter().map(|certificate| certificate.der[..].into()).collect();

@@ -34,7 +34,7 @@ pub struct Session {
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
-    /// Present if this is a member's session, and the other side needs a certificate.
+    /// Set only on a member, and only if the other side must present a certificate.
     last_check: Option<Check>,
 }
 
@@ -42,7 +42,7 @@ pub struct Session {
 #[derive(Debug)]
 struct Check {
     certificates: Certificates,
-    /// The files that were in use then.
+    /// The files used for that check.
     files: Weak<LoadedFiles>,
     /// The Unix time at which the next certificate in the chain expires. `None` until the handshake is complete.
     expires: Option<u64>,
@@ -64,14 +64,14 @@ impl Session {
         }
     }
 
-    /// Records that the handshake uses `files`, which are those of `certificates` at this moment.
+    /// Records that the handshake is verified against `files`, the current contents of `certificates`.
     pub(super) fn checked_by(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
         let check = || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None };
         Self { last_check: files.verifier.is_some().then(check), ..self }
     }
 
-    /// Whether the other side's certificate has expired, or the files have changed, since it was last checked. This is
-    /// cheap, unlike the check.
+    /// Whether the other side's certificate has expired, or the files have changed, since it was last checked. Much
+    /// cheaper than [`Session::check_again`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
         let Some(Check { certificates, files, expires: Some(expires) }) = &self.last_check else { return false };
         unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
@@ -109,8 +109,8 @@ impl Session {
         self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
     }
 
-    /// The common name in the verified certificate of the other side, unless it is
-    /// [that of a member](super::TlsSettings::member_names).
+    /// The common name in the verified certificate of the other side, unless it is [a member's
+    /// name](super::TlsSettings::member_names).
     pub fn identity(&self) -> Option<String> {
         let name = Certificate::parse(self.verified_certificate()?)?.common_name()?;
         let is_member = |check: &Check| check.certificates.loaded().member_names.contains(&name);
@@ -206,7 +206,7 @@ impl Session {
     }
 }
 
-/// The earliest end of a certificate in `chain` that is not before the Unix time `from`.
+/// The earliest expiry time in `chain` at or after the Unix time `from`.
 fn next_expiry(chain: &[CertificateDer<'_>], from: u64) -> u64 {
     let ends = chain.iter().filter_map(Certificate::parse).map(|certificate| certificate.not_after);
     ends.filter(|end| *end >= from).min().unwrap_or(0)

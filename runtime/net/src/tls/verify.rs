@@ -84,7 +84,7 @@ fn is_among(trusted: &[Certificate], certificate: &Certificate) -> bool {
 }
 
 impl ClientVerifier {
-    /// The rules that only the certificate of a member must follow. A member both connects and listens.
+    /// Additional checks for a member's certificate, which must be valid for both client and server authentication.
     fn check_peer(&self, certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
         let Some(names) = &self.peer_names else { return Ok(()) };
         let name = certificate.common_name().unwrap_or_default();
@@ -227,7 +227,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Which end of a connection a session is. The advice after a failure depends on it.
+/// This session's role in the connection. Selects the hint in error messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Side {
     Client,
