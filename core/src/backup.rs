@@ -1,23 +1,23 @@
 //! Bootstraps a new cluster from the state of another one.
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
-//! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
-//! entry with the leader's time of day. [`first_number`] turns that time into the number at which new revisions,
+//! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start entry*,
+//! which carries the leader's wall-clock time. [`first_number`] turns that time into the number at which new revisions,
 //! lease ids and session ids begin.
 //!
 //! # Why it is safe
 //! - *One backup.* Members refuse each other unless all were restored from the same backup: see
 //!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
 //!   either all of them have the same state, or there is no cluster.
-//! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
-//!   execute the same start, even after a crash. Several leaders might each propose a start. The first in the log
-//!   takes effect, and the others do nothing.
-//! - *No request before the start.* A leader proposes client requests only after it has executed a start, and no member
-//!   serves reads or watches until it has executed one. So no client sees a revision or id of the old cluster as
-//!   current.
-//! - *No number is issued twice.* Two restores share no state, but time passes between them. Each restored cluster
-//!   takes the time, in microseconds since 1970, as its first number, and on average issues fewer than one number per
-//!   microsecond. This relies on the clock of the first leader.
+//! - *One start entry.* The formatted state depends on no clock. Wall-clock time enters only through the log, so all
+//!   members execute the same start entry, even after a crash. Several leaders might each propose one. The first in the
+//!   log takes effect, and the others do nothing.
+//! - *No request before the start entry.* A leader proposes client requests only after it has executed a start entry,
+//!   and no member serves reads or watches until it has executed one. So no client sees a revision or id of the old
+//!   cluster as current.
+//! - *No revision or id is issued twice.* A restored cluster starts counting at the Unix time in microseconds, and on
+//!   average issues fewer than one number per microsecond. So a later restore starts above all numbers issued so far.
+//!   This relies on the clock of the first leader.
 //! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
 

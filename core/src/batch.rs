@@ -563,7 +563,7 @@ mod tests {
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// A change of the first level, and one of the newest.
+    /// Two changes: one at the first level, and one at the newest level.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);

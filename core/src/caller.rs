@@ -8,8 +8,8 @@
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
 //! ```
-//! The encoding of the anonymous caller is empty. The user is the name in a certificate, or begins with a control
-//! character, which no name has: that byte tells the kind of [`Principal`].
+//! The encoding of the anonymous caller is empty. The user field is either a name from a certificate, or starts with a
+//! tag for the kind of [`Principal`]. Tags are control characters, which names cannot contain.
 
 use crate::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};
@@ -28,17 +28,17 @@ pub struct Caller(Option<Arc<[u8]>>);
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct CallerRef<'a>(&'a [u8]);
 
-/// Who a caller has proved to be.
+/// The authenticated identity of a caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Principal<'a> {
     /// The caller has presented no credentials.
     Nobody,
     /// The name in a verified certificate.
     Certified(&'a str),
-    /// A user whose password was verified, perhaps by way of a token. The service accepts the user only while the
-    /// password still has this `version`.
+    /// A user authenticated by password or token. The service accepts the user only while the password still has this
+    /// `version`.
     LoggedIn { name: &'a str, version: u64 },
-    /// The caller has presented a wrong password or token. A certificate does not make up for that.
+    /// The caller has presented a wrong password or token. This overrides a valid certificate.
     Rejected,
     /// A member's own process.
     Member,
@@ -51,7 +51,7 @@ const REJECTED: u8 = 3;
 const MEMBER: u8 = 4;
 const RELAYED: u8 = 8;
 
-/// A user name with its password. The debug form omits the password.
+/// A user name with its password. The `Debug` output omits the password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     pub user: String,
@@ -99,7 +99,8 @@ impl Caller {
         Self::ANONYMOUS.as_member()
     }
 
-    /// The caller of the requests that a member makes to identify this caller. They count against this address.
+    /// The member's identity with this caller's address. Used for the requests that authenticate this caller, so that
+    /// they count against the caller's fair share.
     #[must_use]
     pub fn as_member(&self) -> Self {
         self.with_principal(&[&[MEMBER]])
@@ -125,7 +126,7 @@ impl Caller {
         if user.len() > Self::USER_MAX || user.contains(char::is_control) { Err(UserNameError) } else { Ok(()) }
     }
 
-    /// This caller, marked as one whose request a member sends in a session of its own.
+    /// This caller, marked as relayed: its request is sent in a session that a member owns.
     #[must_use]
     pub(crate) fn relayed(&self) -> Self {
         match self.borrowed().kind() {
@@ -186,7 +187,7 @@ impl<'a> CallerRef<'a> {
         }
     }
 
-    /// Whose share the requests of this caller use: that of its user, or else that of its IP address.
+    /// The tenant that this caller's requests count against: the user if authenticated, or else the IP address.
     #[inline]
     pub fn tenant(self) -> Tenant {
         let of_address = || self.address().map(|address| Tenant::of_address(address.ip()));
@@ -199,12 +200,12 @@ impl<'a> CallerRef<'a> {
         kind == MEMBER || kind & RELAYED != 0
     }
 
-    /// Whether both callers have proved the same, so that one may get the replies of the other.
+    /// Whether both callers have the same authenticated identity, and so may receive each other's replies.
     pub(crate) fn has_same_principal(self, other: CallerRef<'_>) -> bool {
         self.kind() == other.kind()
     }
 
-    /// The first byte of the principal, or 0 for nobody, and the other bytes.
+    /// Splits the encoded principal into its tag (0 if unauthenticated) and the remaining bytes.
     fn kind(self) -> (u8, &'a [u8]) {
         match self.parts()[1] {
             [] => (0, &[]),

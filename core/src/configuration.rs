@@ -145,7 +145,8 @@ pub enum ConfigurationError {
 /// The shortest session lifetime. With a shorter one, a session would expire between two keep-alives.
 pub const SESSION_TTL_MIN: Span = Span::millis(100);
 
-/// The default of [`ConfigurationDraft::history_bytes`]. It is never reached: a server compacts by time and memory.
+/// The default of [`ConfigurationDraft::history_bytes`]. Effectively unlimited: servers compact by age and memory use
+/// instead.
 pub const DEFAULT_HISTORY_BYTES: u64 = 1 << 40;
 
 /// The longest name of an application, in bytes.

@@ -8,12 +8,12 @@ use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
 use core::net::IpAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item may exceed them.
+/// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item may exceed the quantum.
 const QUANTUM_BYTES: isize = 4 << 10;
-/// The reserve of a limit is this fraction of it.
+/// The reserve on top of a limit is `limit / RESERVE_DIVISOR`.
 const RESERVE_DIVISOR: usize = 8;
 
-/// The unit of fairness: a user, or the IP address of a caller without one. See [`crate::CallerRef::tenant`].
+/// The unit of fairness: a user, or the IP address of an unauthenticated caller. See [`crate::CallerRef::tenant`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Tenant(pub u64);
 
@@ -31,18 +31,18 @@ impl Tenant {
     }
 }
 
-/// Whether a tenant that holds `own` of a `total` may take more. Below `limit`, every tenant may. Above it lies a
-/// reserve of an eighth, and a tenant may use it while its own amount is less than the free part. So the first tenant
-/// gets `limit`, the second gets half of the reserve, and a tenant that holds little still finds room.
+/// Whether a tenant that uses `own` out of `total` may take more. Always true while `total` is below `limit`. Beyond
+/// that, a reserve of `limit / 8` is open to any tenant whose usage is less than the remaining reserve. So one flooding
+/// tenant gets `limit`, a second gets half of the reserve, and light users are still admitted.
 #[inline]
 pub fn has_room(own: usize, total: usize, limit: usize) -> bool {
     total < limit || own + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
 }
 
-/// How much of something each tenant holds.
+/// Per-tenant usage of a resource.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Shares {
-    /// Has no zeros.
+    /// Tenants with zero usage have no entry.
     by_tenant: BTreeMap<Tenant, usize>,
     total: usize,
 }
@@ -113,7 +113,8 @@ impl TokenBuckets {
 /// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant
 /// keep their order. A tenant that has just been served alone has had its turn, so a second one goes first.
 ///
-/// `turns` has the tenant of each lane once, and the first of them has credit. No lane is empty.
+/// Invariants: `turns` lists each lane's tenant exactly once, the first tenant in `turns` has credit, and no lane is
+/// empty.
 #[derive(Clone, Debug)]
 pub struct FairQueue<T> {
     lanes: BTreeMap<Tenant, Lane<T>>,
@@ -122,7 +123,7 @@ pub struct FairQueue<T> {
     may_overtake: bool,
     len: usize,
     bytes: usize,
-    /// Empty. It is kept to reuse its memory for the next lane.
+    /// An empty buffer, kept so that the next lane can reuse its allocation.
     spare: VecDeque<(usize, T)>,
 }
 
@@ -165,7 +166,8 @@ impl<T> FairQueue<T> {
         self.lanes.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
     }
 
-    /// An upper estimate of the bytes that leave until a further item of `tenant` has left, if no others arrive.
+    /// A conservative estimate of the bytes dequeued up to and including a new item of `tenant`, if nothing else
+    /// arrives.
     pub fn bytes_through(&self, tenant: Tenant, item_bytes: usize) -> usize {
         let tenants = self.lanes.len() + usize::from(!self.lanes.contains_key(&tenant));
         (self.usage(tenant).1 + item_bytes).saturating_mul(tenants).min(self.bytes + item_bytes)
@@ -175,7 +177,7 @@ impl<T> FairQueue<T> {
         self.lanes.values().flat_map(|lane| lane.items.iter().map(|(_, item)| item))
     }
 
-    /// The item that leaves next.
+    /// The next item to be dequeued.
     #[inline]
     pub fn front(&self) -> Option<&T> {
         self.front_of(*self.turns.front()?)
@@ -196,7 +198,7 @@ impl<T> FairQueue<T> {
         self.lanes[self.turns.back()?].items.back().map(|(_, item)| item)
     }
 
-    /// Finds an item by a key that ascends within each tenant's items.
+    /// Finds an item by binary search. Each tenant's items must be sorted by `key_of`.
     pub fn find_mut<K: Ord>(&mut self, key: &K, key_of: impl Fn(&T) -> K) -> Option<&mut T> {
         self.lanes.values_mut().find_map(|lane| {
             let position = lane.items.binary_search_by_key(key, |(_, item)| key_of(item)).ok()?;
@@ -251,7 +253,7 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// Counts the work for an item that has left against the next turns of its tenant.
+    /// Charges a tenant for extra work on a dequeued item, which reduces the tenant's credit for later turns.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
         if let Some(lane) = self.lanes.get_mut(&tenant) {
             lane.credit -= bytes.cast_signed();
@@ -284,7 +286,7 @@ impl<T> FairQueue<T> {
         self.find_next_turn();
     }
 
-    /// Checks the sums, and that each item is queued with `bytes_of` it.
+    /// Checks the cached totals, and that each item's recorded size matches `bytes_of`.
     pub fn audit(&self, bytes_of: impl Fn(&T) -> usize) -> AuditResult {
         for lane in self.lanes.values() {
             let bytes = lane.items.iter().map(|(_, item)| bytes_of(item)).sum();

@@ -17,14 +17,15 @@
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
 //!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
 //!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
-//! - *After a restore*, the cluster has the first level again, even if its backup has users. Then each directory is
-//!   marked before it gets that state. An older program with an empty disk cannot read the state, so it gets no vote.
+//! - *After a restore*, the cluster has the first level again, even if its backup has users. In that case, each
+//!   directory is marked before the state is written to it. An older program with an empty disk cannot read the state,
+//!   so it gets no vote.
 //!
 //! Formats are stable. `core/tests/levels/` has a data directory of each level, which all later versions must open.
 
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;
-/// The level from which the store has users and roles.
+/// The level that introduces users and roles.
 pub const USERS_LEVEL: u32 = 3;
 /// The highest level that this program supports.
 pub const NEWEST_LEVEL: u32 = 3;

@@ -60,7 +60,7 @@ pub struct Options {
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
     /// are ready to be answered. A read waits for confirmation, or for the log to be applied.
     pub reads_max: usize,
-    /// The approximate memory of all watches, in bytes. Further watches are refused.
+    /// Approximate memory limit for all watches, in bytes. Further watches are refused.
     pub watch_memory: usize,
     /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.

@@ -1,4 +1,5 @@
-//! What a request needs, and why a caller is refused. The [service](crate::service::Service::authorize) decides.
+//! Authorization types: required rights and denial reasons. The [service](crate::service::Service::authorize) makes the
+//! decisions.
 
 use core::{fmt, num::NonZeroU32};
 use serde::{Deserialize, Serialize};
@@ -11,13 +12,13 @@ pub(crate) const USE_OF_SESSION: &str = "use of a session";
 pub enum Right {
     /// Every known user has this right.
     User,
-    /// To read reports and metrics.
+    /// Read reports and metrics.
     Monitor,
-    /// To copy the whole state. It includes [`Right::Monitor`], by which a client chooses the member to copy.
+    /// Copy the whole state. Implies [`Right::Monitor`], which a client needs to choose the source member.
     Backup,
-    /// To change the members, the settings and the leader. It includes [`Right::Monitor`].
+    /// Change the membership, the settings and the leader. Implies [`Right::Monitor`].
     Operate,
-    /// To do everything.
+    /// Implies all other rights.
     Root,
 }
 
@@ -30,7 +31,7 @@ pub enum Action<'a> {
     Use(Right),
 }
 
-/// The reason why a caller may not do something.
+/// Why authentication or authorization failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Denial {
     /// The caller has presented no credentials.
@@ -51,11 +52,11 @@ impl fmt::Display for Denial {
     }
 }
 
-/// Whether a service checks its callers.
+/// Whether authentication is enabled, and the auth revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AuthStatus {
     pub is_enabled: bool,
-    /// The number of changes of users, roles and `is_enabled` so far.
+    /// Incremented on every change to users, roles or `is_enabled`.
     pub revision: u64,
 }
 
@@ -66,17 +67,17 @@ pub struct UserLimits {
     pub requests_per_second: Option<NonZeroU32>,
     /// Open watches at each member.
     pub watches: Option<NonZeroU32>,
-    /// Leases in the cluster. The service enforces this limit, and the node the others.
+    /// Leases in the cluster. Unlike the other limits, this one is enforced by the service.
     pub leases: Option<NonZeroU32>,
 }
 
-/// When a native request is checked, and for what.
+/// The authorization that a native request requires, and when it is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need {
-    /// Anyone may send it. It concerns only its own connection, or tells where the members are.
+    /// No authentication. The request only affects its own connection, or asks for the members' addresses.
     Nothing,
-    /// The member checks this right on its own state, when the request arrives.
+    /// The member checks this right against its local state when the request arrives.
     Right(Right),
-    /// The payload or the session decides, on the state that executes the request.
+    /// Checked at execution time, based on the request's payload or session.
     OnExecution,
 }

@@ -36,7 +36,7 @@ pub const WINDOW_MIN: u64 = 4 << 10;
 const INITIAL_WINDOW: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
 const PERIOD_TIMEOUTS: u64 = 4;
-/// One sample raises the bottleneck's rate by at most that rate divided by this number.
+/// One sample raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
 const RATE_GROWTH_DIVISOR: u64 = 4;
 /// The permitted delay of a shared round trip, as a multiple of the target delay.
 const SHARED_DELAY_FACTOR: u64 = 4;

@@ -242,7 +242,8 @@ impl Client {
     }
 
     /// Ends the overload delay of the oldest write if no sequence number is left for other writes. Otherwise the client
-    /// would send nothing during that delay. Each such retry needs another write's success, so it cannot feed itself.
+    /// would send nothing during that delay. Only another write's success triggers this, so it cannot cause a retry
+    /// storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };

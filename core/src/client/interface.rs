@@ -312,7 +312,7 @@ pub struct ClientOptions {
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.
     pub program: String,
-    /// The user as whom the driver logs in on each connection.
+    /// The credentials with which the driver logs in on each connection.
     pub credentials: Option<Credentials>,
 }
 

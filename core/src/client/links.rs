@@ -80,7 +80,7 @@ struct Link {
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
     timeout: Span,
-    /// When an attempt that timed out last made `timeout` grow.
+    /// When `timeout` was last increased because an attempt timed out.
     timed_out_at: Time,
 }
 
@@ -329,8 +329,8 @@ impl Links {
         *timeout = timeout.times(2).min(timeout_max);
     }
 
-    /// Records that an attempt sent at `sent_at` has timed out. Attempts that were open together double the timeout
-    /// only once, because the new timeout has not been tried on any of them.
+    /// Records that an attempt sent at `sent_at` has timed out. Concurrent attempts double the timeout only once,
+    /// because the new timeout has not been tried on any of them.
     pub fn record_timeout(&mut self, endpoint: EndpointId, sent_at: Time, now: Time) {
         if sent_at >= self.links[endpoint.0].timed_out_at {
             self.links[endpoint.0].timed_out_at = now;

@@ -73,8 +73,8 @@ impl RestoreFormatter {
         self.draft.append(data)
     }
 
-    /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
-    /// `level` is the one that a program needs to read the snapshot.
+    /// The operation that creates the identity. Until it completes, the directory counts as not formatted. `level` is
+    /// the minimum level required to read the snapshot.
     pub fn finish(self, level: u32) -> DiskAction {
         identity::create(self.identity, Some(self.draft.seal()), level)
     }

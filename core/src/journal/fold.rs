@@ -42,7 +42,7 @@ pub(super) struct Fold<'r> {
     /// The spilled batches, from the index after `base` on.
     evicted: Vec<EvictedBatch>,
     locations: Locations,
-    /// Bytes of the records that `entries` has taken, less those that were spilled.
+    /// Bytes of the records added to `entries`, minus the spilled ones.
     held_bytes: usize,
     entries: BTreeMap<Index, IndexState>,
     /// The indexes that a commit index record can still commit: recorded since the last loss, and not yet committed.
@@ -136,7 +136,7 @@ impl<'r> Fold<'r> {
         while self.spill_next().is_some() {}
     }
 
-    /// Evicts the batch after the evicted ones, if it is committed and the state no longer needs it.
+    /// Evicts the oldest batch in memory, if it is committed and the state no longer needs it.
     fn spill_next(&mut self) -> Option<()> {
         let index = self.last_evicted().next();
         let (view, batch) = self.entries.get(&index).filter(|entry| entry.committed)?.accepted.clone()?;
@@ -150,7 +150,8 @@ impl<'r> Fold<'r> {
         Some(())
     }
 
-    /// Checks a later record of an evicted index. `committed` is its digest, if the record claims a commit.
+    /// Checks a later record for an evicted index against the evicted batch. `committed` is the record's digest, if the
+    /// record marks the index as committed.
     fn compare_with_evicted(&mut self, index: Index, committed: Option<Digest>) {
         let evicted = index.0.checked_sub(self.base.next().0).map(|position| self.evicted[position as usize]);
         if evicted.zip(committed).is_some_and(|(evicted, digest)| evicted.location.digest() != digest) {

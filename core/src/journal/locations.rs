@@ -17,7 +17,7 @@ use alloc::{
     vec::Vec,
 };
 
-/// The place of a batch in a segment.
+/// The position of a batch in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Location {
     segment: u64,
@@ -82,7 +82,7 @@ impl Locations {
 /// Reads of evicted batches.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct BatchReads {
-    /// Each read in progress, with the locations that it covers, in the order of the file.
+    /// Each read in progress, with the locations that it covers, in file order.
     running: Vec<(OpId, Vec<Location>)>,
     finished: VecDeque<(OpId, Vec<Batch>)>,
 }
@@ -93,7 +93,7 @@ impl BatchReads {
         Some(FileId::Segment(locations[0].segment))
     }
 
-    /// Handles a completed read, and returns whether `op` was one. A failed read never stops the node.
+    /// Handles a disk completion. Returns whether `op` was a batch read. A failed read never stops the node.
     pub(super) fn complete(&mut self, op: OpId, result: &DiskResult) -> bool {
         let Some((_, locations)) = self.running.extract_if(.., |(running, _)| *running == op).next() else {
             return false;
@@ -115,8 +115,8 @@ impl Journal {
         self.locations.take(index, digest)
     }
 
-    /// Starts to read the first of these batches, and those after it that lie within the same `bytes` bytes of its
-    /// segment. Returns `None` if a snapshot has replaced that segment.
+    /// Starts one read of the first batch, and of any following batches within `bytes` bytes in the same segment.
+    /// Returns `None` if a snapshot has replaced that segment.
     pub fn read_batches(
         &mut self,
         mut batches: impl Iterator<Item = Location>,

@@ -234,7 +234,7 @@ pub struct Recovered {
     pub divergence: Option<Index>,
 }
 
-/// Rebuilds the state while a journal opens: first from the snapshot, then from as much of the log as does not fit
+/// Rebuilds the state while a journal opens: first from the snapshot, then from the prefix of the log that does not fit
 /// into memory. The log on disk may be as large as the state itself.
 pub trait Replay {
     /// Takes the next block of the snapshot's stream. Returns false if the block is invalid.
@@ -245,8 +245,8 @@ pub trait Replay {
         true
     }
 
-    /// Offers the next committed batch, while the recovered batches take `held_bytes` bytes of memory. Returns whether
-    /// the state no longer needs the batch, so that it can be evicted.
+    /// Offers the next committed batch for execution. `held_bytes` is the memory that recovered batches currently use.
+    /// Returns whether the state no longer needs the batch, so that it can be evicted.
     fn spill(&mut self, _index: Index, _batch: &Batch, _held_bytes: usize) -> bool {
         false
     }

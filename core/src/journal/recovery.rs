@@ -268,7 +268,7 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// The most records that the segment can have, and how many of them its file has room for.
+    /// An upper bound on the segment's record count, and the same bound capped by the size of the file.
     fn counts(&self) -> (u32, u32) {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
@@ -278,8 +278,8 @@ impl<'a> SegmentReader<'a> {
         (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
     }
 
-    /// Judges the records in order, after [`Self::read_table`]. Passes each record, or what remains of it, to `keep`,
-    /// with its header if it is intact. Returns the number of records in the segment, up to the first torn one.
+    /// Validates the records in order, after [`Self::read_table`]. Passes each record, or what remains of it, to
+    /// `keep`, with its header if it is intact. Returns the number of records in the segment, up to the first torn one.
     fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
         let (count, limit) = self.counts();
         let mut next = Some(self.header.data_offset());

@@ -371,8 +371,8 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// How many obsolete files are kept after this snapshot. The log may grow to twice its size before the next one,
-    /// and a new file is written twice: first with zeros.
+    /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Reuse saves
+    /// zero-filling new files.
     fn spares_max(&self, seal: &SnapshotSeal) -> usize {
         SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize
     }

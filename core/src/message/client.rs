@@ -111,8 +111,9 @@ pub enum Body<P = Bytes> {
     /// Ends a watch. The response is [`ClientResponse::Done`], even if there is no such watch.
     Unwatch,
     Admin(Admin),
-    /// Makes a user the caller of all later requests. It is valid only as the first request of a connection. The driver
-    /// verifies the password, and sends no response: after a wrong one, requests get [`Denial::Credentials`].
+    /// Authenticates all later requests on this connection. It is valid only as the first request of a connection. The
+    /// driver verifies the password, and sends no response: if the password is wrong, requests get
+    /// [`Denial::Credentials`].
     Login(Box<Credentials>),
 }
 
@@ -149,7 +150,8 @@ pub enum Admin {
 }
 
 impl Body {
-    /// The table of all native requests. It has no wildcard, so a new request does not compile without a row.
+    /// The authorization that this request requires. The match has no wildcard arm, so every new request must be
+    /// listed.
     #[inline]
     pub fn need(&self) -> Need {
         match self {
@@ -437,7 +439,7 @@ pub enum Refusal {
     NoChange(String),
     /// Not queued: an operator has raised an alarm that forbids the request.
     Alarm(AlarmKind),
-    /// This attempt was not executed, because its caller may not do that.
+    /// This attempt was not executed, because its caller is not authorized.
     Denied(Denial),
     /// Not queued: the user has sent more than `limit` requests a second to this member.
     RateLimited { limit: u32, retry_after: Span },
@@ -449,7 +451,7 @@ impl Refusal {
     /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
     pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
 
-    /// For a refusal because of too many requests: how long the client should wait.
+    /// How long the client should back off, if the refusal is due to overload or a rate limit.
     pub fn retry_after(&self) -> Option<Span> {
         match *self {
             Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. } => Some(retry_after),

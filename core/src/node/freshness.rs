@@ -1,9 +1,9 @@
-//! Whether a node's own state is recent enough to decide who may read it.
+//! Decides whether a node's local state is fresh enough to authorize reads.
 //!
-//! Stale reads, watches and backups need no leader, so they are checked against rights that may be old:
+//! Stale reads, watches and backups need no leader, so they are checked against rights that may be stale:
 //! - A new disk replays the log from its start, where authentication is off. It serves no data until it has caught up.
-//! - A member that is cut off does not learn of new passwords and withdrawn rights. It honours the old ones for a
-//!   bounded time, except for those who operate the cluster and must be able to diagnose it.
+//! - A partitioned member misses password changes and revocations, so it honours its stale rights only for a bounded
+//!   time. Operators are exempt from that bound, so that they can diagnose the member.
 
 use super::Node;
 use crate::{
@@ -14,18 +14,18 @@ use crate::{
     time::{Span, Time},
 };
 
-/// For how long after its last leader, or after its start, a member honours the rights that it knows.
+/// How long a member without a leader keeps trusting its local copy of the rights.
 const OLD_RIGHTS_TIMEOUT: Span = Span::secs(60);
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Freshness {
     has_caught_up_as_learner: bool,
-    /// Since when this node has had no leader, while authentication is on.
+    /// When this node became leaderless. Tracked only while authentication is enabled.
     leaderless_since: Option<Time>,
 }
 
 impl<S: Service> Node<S> {
-    /// Whether this is a learner that has not yet executed all that its leader has committed, since its start.
+    /// Whether this is a learner that has not caught up with the leader's commit index since it started.
     pub fn is_catching_up(&self) -> bool {
         !self.votes() && !self.freshness.has_caught_up_as_learner
     }
@@ -40,7 +40,8 @@ impl<S: Service> Node<S> {
         self.freshness.leaderless_since = is_cut_off.then(|| self.freshness.leaderless_since.unwrap_or(self.now));
     }
 
-    /// Whether `caller` must be sent to another member, because it may have lost a right that this one knows.
+    /// Whether `caller` must use another member, because this member may have missed a revocation of the caller's
+    /// rights.
     #[inline]
     pub(super) fn has_outdated_rights(&self, caller: CallerRef<'_>) -> bool {
         let service = self.machine.service();

@@ -1,6 +1,6 @@
-//! Tracks the batches that take long to execute, so that the replica can excuse the silence
-//! of the members. Before a batch is executed here, only an estimate is known. Afterwards the measured time
-//! replaces it, because the estimate may be far too high.
+//! Tracks the batches that take long to execute, so that the replica does not mistake busy members for failed ones.
+//! Before a batch is executed here, only an estimate is known. Afterwards the measured time replaces it, because the
+//! estimate may be far too high.
 
 use super::Node;
 use crate::{
@@ -10,16 +10,17 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Other members may execute a batch after this one, and more slowly. They get this multiple of the measured time.
+/// Other members may execute a batch after this one, and more slowly. Their grace period is this multiple of the
+/// measured time.
 const GRACE_FACTOR: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct LongBatches {
     /// The execution time of the entries up to this index has been estimated.
     estimated: Index,
-    /// The long batches that were not executed when the node last looked, with their estimates.
+    /// Long batches that were still unexecuted at the last check, with their estimated execution times.
     pending: VecDeque<(Index, Span)>,
-    /// Until when other members may be executing the batches that this node has finished.
+    /// End of the grace period for other members to execute the batches that this node has finished.
     grace_until: Time,
 }
 
@@ -47,8 +48,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Called first in a step whose time is `now`. An execution is measured as the longest time between two steps up
-    /// to the next [`Input::Wake`](crate::Input::Wake), for which the driver reads its clock.
+    /// Called at the start of each step. Execution time is measured as the longest gap between consecutive steps, up to
+    /// the next [`Input::Wake`](crate::Input::Wake), which always carries a fresh clock reading.
     #[inline]
     pub(super) fn measure_execution(&mut self, now: Time, is_wake: bool) {
         let batches = &mut self.long_batches;

@@ -7,7 +7,7 @@ use crate::{
 };
 use core::num::NonZeroU32;
 
-/// A user who has been idle may send the requests of this much time at once.
+/// Burst size: an idle user accumulates up to this much time's worth of requests.
 const BURST: Span = Span::secs(1);
 /// The cost of each started KiB of a command that the limit of a user does not cover.
 const EXEMPT_COST: Span = Span::millis(1);

@@ -5,7 +5,7 @@
 //! have changed since the read became ready. The result is still linearizable, because the read was in progress during
 //! those changes.
 //!
-//! [Tenants](crate::fair) take turns, and each read counts with the work of its answer.
+//! [Tenants](crate::fair) are served round-robin, and each read is charged for the work of answering it.
 
 use crate::{
     audit::{self, AuditResult},
@@ -38,7 +38,7 @@ struct SlowClient {
     bytes: usize,
 }
 
-/// A read for which there is no room.
+/// A read that was refused because its queue is full.
 #[derive(Debug)]
 pub(super) struct RefusedRead {
     pub read: Read,
@@ -67,7 +67,7 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// Counts the work of an answer, in bytes, against its tenant.
+    /// Charges `tenant` for the work of answering a read, in bytes.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
         self.queue.charge(tenant, bytes);
     }

@@ -18,9 +18,10 @@ pub(super) struct StateReplay<S> {
     pub history: ConfigurationHistory,
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
-    /// The trace events of the executed batches; `None` if they are discarded. They take memory for each request.
+    /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
-    /// Whether a peer can replace a damaged snapshot, and the log above it. Disaster recovery needs that log.
+    /// Whether a peer can replace a damaged snapshot and the log after it. If not, the log is kept for disaster
+    /// recovery.
     pub has_peers: bool,
 }
 
@@ -57,7 +58,7 @@ impl<S: Service> Replay for StateReplay<S> {
         if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;
         }
-        // After a damaged snapshot, the state does not reach up to the log.
+        // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed.
         if index != self.machine.applied().next() {
             return self.has_peers;
         }

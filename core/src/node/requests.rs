@@ -95,7 +95,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Enforces the limits of the caller's user.
+    /// Enforces the caller's per-user limits.
     #[inline]
     fn check_limits(&mut self, caller: &Caller, body: &Body) -> Result<(), Refusal> {
         let (service, caller) = (self.machine.service(), caller.borrowed());
@@ -122,8 +122,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// The caller of a request from this member's gateway, whose sessions belong to no user. Without authentication
-    /// the caller stays as it is, so that a log of the first level has only callers that older programs know.
+    /// The caller of a request from this member's gateway, whose sessions belong to no user. While authentication is
+    /// disabled the caller is unchanged, so that older versions can still read a level 1 log.
     #[inline]
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
@@ -134,8 +134,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether a message forwards a change that its caller may not make. The follower has checked that too, but on a
-    /// state that may be old.
+    /// Whether `message` forwards an unauthorized configuration change. The follower's own check may have used stale
+    /// state.
     #[inline]
     pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
         let PeerMessage::ForwardChange(change) = message else { return false };
@@ -148,7 +148,7 @@ impl<S: Service> Node<S> {
             return Err(Refusal::NotReady);
         }
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
-        // A stranger adds nothing to the log. Only the leader's state is recent enough to tell who is one.
+        // Keep unauthenticated requests out of the log. Only the leader denies them: a follower's state may be stale.
         if let Err(denial) = service.identify(caller) {
             if self.replica.role() == Role::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
@@ -285,7 +285,7 @@ impl<S: Service> Node<S> {
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
             bytes += ANSWER_BYTES_MIN;
             match read {
-                // Visiting a key takes at least as long as sending a byte.
+                // Charge one byte per visited key, which is a lower bound on the cost of the visit.
                 Ok(read) => {
                     let work = self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload);
                     self.ready_reads.charge(read.tenant(), work);
@@ -355,7 +355,8 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
         kind.record(turn.now.since(at));
-        // The gateway has sent this session command just before authentication was on. Its retry is the member's own.
+        // The gateway sent this session command just before authentication was enabled. Make it retry: the retry
+        // carries the member's identity.
         let answer = match (request, answer) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, answer) => answer,

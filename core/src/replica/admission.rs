@@ -233,7 +233,7 @@ impl RequestNumbers {
 pub(super) struct Backlog {
     urgent: FairQueue<Queued>,
     ordinary: FairQueue<Queued>,
-    /// The arrival times of the oldest urgent and the oldest ordinary command. A search would visit every tenant.
+    /// The arrival times of the oldest urgent and the oldest ordinary command. Cached to avoid scanning all tenants.
     urgent_since: Option<Time>,
     ordinary_since: Option<Time>,
     /// The queue number of the command that was admitted last.
@@ -320,7 +320,7 @@ impl Backlog {
     }
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
-    /// attempt, or `None` if that attempt is no longer queued, or is that of another user.
+    /// attempt, or `None` if that attempt is no longer queued, or came from another user.
     pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queues = [&mut self.urgent, &mut self.ordinary];
@@ -407,7 +407,7 @@ impl Backlog {
             return is_full.then_some(Span::ZERO);
         }
         let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
-        // Without a measured rate, the wait so far of the tenant's oldest command is the best estimate of the delay.
+        // Without a measured rate, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_through(tenant, request.size());
         let ahead = self.window.time_for(bytes_ahead as u64);
@@ -429,7 +429,7 @@ impl Backlog {
                     || has_room(own_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
         }
         let (own, own_bytes) = self.ordinary.usage(tenant);
-        // The tenants of the other commands are unknown. They count against a tenant that has the queue to itself.
+        // `other_commands` is not tracked per tenant. Charge it to this tenant only if no other tenant is queued.
         let own = own + if own == self.ordinary.len() { other_commands } else { 0 };
         has_room(own, self.ordinary.len() + other_commands, queue_max)
             && has_room(own_bytes + own_urgent_bytes, self.bytes(), bytes_max)

@@ -110,7 +110,8 @@ pub enum RequiredReports {
 }
 
 impl RequiredReports {
-    /// The requirement of a candidate. If two quorums share only one member, no rule can tolerate its false syncs.
+    /// The requirement for an election. If two quorums share only one member, no rule can tolerate that member's disk
+    /// ignoring syncs, so the weaker requirement applies.
     pub fn for_election(quorums: &QuorumSystem) -> Self {
         if quorums.overlap_in_two_members() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
     }

@@ -28,7 +28,7 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A leader that hangs is replaced after this time, whatever it executes.
+/// Upper bound on an expected pause, so that a hung leader is eventually replaced.
 const EXECUTION_TIME_MAX: Span = Span::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 const BULK_GRACE_TIMEOUTS: u64 = 16;
@@ -80,7 +80,7 @@ impl Replica {
         self.busy_until = now + time.min(EXECUTION_TIME_MAX);
     }
 
-    /// Until when this follower's leader is not missed.
+    /// The time until which this follower defers elections, because its leader may be executing a long batch.
     pub(super) fn leader_is_busy_until(&self) -> Time {
         let follows = self.followed_leader.is_some() && self.disconnected_at.is_none();
         if follows { self.busy_until } else { Time::ZERO }

@@ -94,7 +94,7 @@ impl Replica {
             Delegate::None => None,
             _ if self.is_overloaded_by_forwards(now) || self.is_too_large_to_delegate(batch) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
-            // The batch must not overtake the report of its index to `origin`.
+            // Do not delegate: the batch could reach `origin` before the message that tells `origin` its index.
             Delegate::Rotate(_) if origin.is_some() => None,
             Delegate::Rotate(most) => {
                 let leader = self.role.leader_mut();

@@ -1,4 +1,4 @@
-//! Keeps only the recent end of the log in memory, and reads older batches from the disk when a peer asks for them.
+//! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer asks for them.
 //!
 //! The log grows to the size of the state between two snapshots. Beyond
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), its oldest batches are *evicted*: the log keeps their
@@ -49,7 +49,7 @@ pub(super) enum BatchRequest {
 }
 
 impl Replica {
-    /// Evicts the oldest batches up to `applied` until the others fit into memory.
+    /// Evicts the oldest batches up to `applied` until the log is within its memory limit.
     #[inline]
     pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
         while self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Whether the log's memory is full, and a batch at `index` could not be executed soon. With implicit commits, a
-    /// follower that is up to date is as much as two windows below a proposal.
+    /// follower that is up to date may trail a proposal by up to two windows.
     #[inline]
     pub(super) fn is_too_far_behind(&self, index: Index) -> bool {
         self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64

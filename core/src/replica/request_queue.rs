@@ -10,8 +10,8 @@
 //!
 //! # One copy in the log
 //! If a repeated write is already queued or proposed, it is not queued again: the new attempt replaces the old one,
-//! whose outcome is then unknown. That needs the same user. The owner of a session is checked only for the copy in the
-//! log, so a copy from another user would otherwise get the owner's reply.
+//! whose outcome is then unknown. Both attempts must come from the same user. The owner of a session is checked only
+//! for the copy in the log, so a copy from another user would otherwise get the owner's reply.
 //!
 //! A large write that was executed already is proposed without its payload, to fetch the reply from its session. That
 //! is safe because a session never treats an executed sequence number as new. Both measures only save bytes:
@@ -353,8 +353,8 @@ impl RequestQueue {
 
 /// Whether a forwarded command must not travel through a delegate. A follower that executes a command before it learns
 /// the command's index cannot answer its client. If the path through a delegate is faster than the leader's link to
-/// that follower, that happens to every attempt. So the leader itself sends the retry of an executed write, behind the
-/// report of its index. It does the same for every command of a session, whose retries it cannot recognise.
+/// that follower, that happens to every attempt. So the leader itself sends the retry of an executed write, after
+/// reporting its index. It does the same for all session management commands, whose retries it cannot recognise.
 fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
     match command {
         Command::Request { session, sequence, .. } => has_executed(*session, *sequence),

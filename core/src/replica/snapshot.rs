@@ -173,7 +173,7 @@ impl Replica {
         } else if matches!(self.role, Role::Leader(_)) && seal.index > self.log.commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
-        // Checked only now: a leader that has no room for the snapshot must still let another member lead.
+        // Check this late, so that a leader without disk space for the snapshot still yields to another member.
         if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
@@ -407,10 +407,11 @@ impl Replica {
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
     }
 
-    /// The growth of the log, in bytes, up to which a large snapshot of `length` bytes is deferred.
+    /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
     ///
-    /// A snapshot removes the evicted batches, so a member that is down or catching up would then need the whole state.
-    /// Otherwise each member waits for a different growth, so that the members do not all write at the same time.
+    /// The snapshot is deferred longest while a peer is down or catching up: it removes the evicted batches, so that
+    /// peer would need the whole state. Otherwise the thresholds are staggered, so that members do not all write at
+    /// once.
     fn deferred_growth(&self, now: Time, length: u64) -> u64 {
         let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
             || self.is_recent(self.snapshots.evicted_served_at, now);

@@ -1,8 +1,8 @@
 //! The replica's timers: a table of deadlines, indexed by [`Timer`].
 //!
-//! [`Replica::wake`] and [`Replica::deadline`] read the same table, so a timer that is due always wakes the node. A new
-//! timer needs a variant of [`Timer`], and is set by the module that uses it. Proposals also depend on conditions
-//! other than time, so [`Replica::proposal_at`] computes their deadline.
+//! [`Replica::wake`] and [`Replica::deadline`] read the same table, so no expired timer is missed. To add a timer, add
+//! a variant to [`Timer`], and set its deadline in the module that uses it. Proposals also depend on conditions other
+//! than time, so [`Replica::proposal_at`] computes their deadline.
 
 use super::{Replica, Role, turn::Turn};
 use crate::time::Time;
@@ -10,13 +10,14 @@ use core::ops::{Index, IndexMut};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
-    /// Unanswered requests are retried.
+    /// Retries unanswered requests.
     Retry,
-    /// A batch that went to a delegate, or only to a quorum, is not chosen in time, and is sent to other peers.
+    /// Resends a batch to more peers if its delegate, or the quorum that was asked first, has not got it chosen in
+    /// time.
     Overdue,
-    /// The leader sends a heartbeat.
+    /// Sends the leader's next heartbeat.
     Heartbeat,
-    /// A pre-vote starts, or a candidacy times out.
+    /// The election timeout: starts a pre-vote, or ends an unsuccessful candidacy.
     Election,
 }
 
@@ -101,7 +102,7 @@ impl Replica {
 
     /// The next time at which [`Replica::wake`] or [`Replica::end_turn`] has something to do.
     pub fn deadline(&self, now: Time, next_expiry: Option<Time>) -> Time {
-        // Called after every step. This is faster than the minimum of an iterator.
+        // Hot path, called after every step: `fold` is faster here than `Iterator::min`.
         let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));
         self.proposal_at(now, next_expiry).map_or(timer, |proposal| proposal.min(timer))
     }

@@ -31,17 +31,17 @@
 //! long as no phase 1 quorum counts it as missing, and a follower that hears from it again resumes following it.
 //!
 //! # When a leader cannot commit
-//! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no writes.
-//! Other members could perhaps commit, but the members that the leader reaches do not count it as missing. So a
-//! follower also counts its leader as missing once a batch that it has accepted stays uncommitted for
-//! [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member starts a pre-vote. Until then, the
-//! leader continues to answer reads. If a lease keeps the follower from supporting the other member, the follower stops
-//! renewing that lease.
+//! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
+//! writes. Other members could perhaps commit, but the members that the leader reaches do not suspect it. So a follower
+//! also suspects its leader once a batch that it has accepted stays uncommitted for [`STALL_TIMEOUTS`] election
+//! timeouts. That has no effect until another member starts a pre-vote. Until then, the leader continues to answer
+//! reads. If a lease keeps the follower from supporting the other member, the follower stops renewing that lease.
 //!
-//! A follower may also hear a leader that does not hear it. If such a follower still gets retransmissions of the batch
-//! that stays uncommitted, the leader lacks its acceptance. So that follower starts the pre-vote itself. It answers
-//! no heartbeat until the batch is committed or the retransmissions end. With leases, such a pre-vote makes the other
-//! followers stop renewing as well. So it can end a leader's reads even if no other member can be elected.
+//! In an asymmetric partition, a follower receives the leader's messages but its replies are lost. If such a follower
+//! still gets retransmissions of the batch that stays uncommitted, the leader lacks its acceptance. So that follower
+//! starts the pre-vote itself. It answers no heartbeat until the batch is committed or the retransmissions end. With
+//! leases, such a pre-vote makes the other followers stop renewing as well. So it can end a leader's reads even if no
+//! other member can be elected.
 //!
 //! # When a client suggests an election
 //! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
@@ -91,7 +91,7 @@ const MISSED_HEARTBEATS: u64 = 3;
 /// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
 
-/// How many recovered batches may be in progress while the leader does not know that a phase 2 quorum follows it.
+/// Maximum number of recovered batches in flight until a phase 2 quorum is known to follow the leader.
 const UNFOLLOWED_WINDOW: u64 = 16;
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
@@ -265,9 +265,9 @@ impl Replica {
         }
     }
 
-    /// Called before the batch of an `Accept` is stored. Makes an election due if the message shows that the leader is
-    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance.
-    /// A `Delegate` does not show that: the acceptance went to another delegate, not to the leader.
+    /// Called before the batch of an `Accept` is stored. Triggers an election if the message shows that the leader is
+    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance. A
+    /// `Delegate` does not show that: the acceptance went to another delegate, not to the leader.
     #[inline]
     pub(super) fn detect_unheard_acceptance(&mut self, turn: &Turn, from: NodeId, view: View, index: Index) {
         let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(turn.now);
@@ -277,13 +277,13 @@ impl Replica {
             && !self.withheld.holds_acceptance(index)
             && mem::replace(&mut self.progress.was_retransmitted, true)
         {
-            // Retransmissions are about an election timeout apart, so the silence lasts as long as they do.
+            // Retransmissions are about one election timeout apart, so the leader stays ignored until they stop.
             self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(STALL_TIMEOUTS);
             self.timers[Timer::Election] = turn.now;
         }
     }
 
-    /// Whether messages of the leader of `view` do not count as contact, and its heartbeats get no answer.
+    /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
     #[inline]
     pub(super) fn ignores_leader(&self, view: View, now: Time) -> bool {
         now < self.progress.ignores_leader_until && self.progress.next == (view, self.log.commit_index().next())
@@ -446,8 +446,8 @@ impl Replica {
         } else {
             let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to };
             turn.send(NodeSet::only(from), prepare);
-            // A long promise may take more round trips than fit into an election timeout. An empty request shows the
-            // members that have finished theirs that this candidate is alive, so that they do not campaign meanwhile.
+            // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
+            // keep-alive to the members whose promises are complete, so that they do not start an election.
             let finished = candidate.answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node);
             turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view: promise.view, wanted: Vec::new() });
             self.extend_candidacy(turn);
@@ -558,7 +558,7 @@ impl Replica {
 
     /// Whether the rest of the recovered range waits for the next commit. If a phase 1 quorum contains no phase 2
     /// quorum, a new leader may step down before enough promises are durable. Its proposals would then delay the
-    /// promises to the next leader on every disk, and so on for ever.
+    /// promises to the next leader on every disk, which can repeat forever (livelock).
     fn awaits_followers(&self, now: Time) -> bool {
         let leader = self.role.leader();
         leader.window.next() > self.log.commit_index().plus(UNFOLLOWED_WINDOW)
@@ -640,7 +640,7 @@ impl Replica {
             Role::Leader(_) => {
                 self.higher_promise_seen(turn, promised);
                 if let Role::Leader(leader) = &mut self.role {
-                    // The view was not renewed, so the sender is lost as a follower.
+                    // The leader has not moved to a higher view, so stop counting the sender as a follower.
                     leader.acks.remove(&from);
                 }
             }

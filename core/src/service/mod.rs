@@ -169,8 +169,8 @@ count_methods! {
         /// when the settings change.
         fn configure(&mut self, _configuration: &Configuration) {}
 
-        /// Passes the cluster's level between two batches. It is [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the first
-        /// call. A service must execute a request of a higher level as an older program does.
+        /// Sets the cluster's level; called between batches. The level is [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the
+        /// first call. A service must treat a request above that level exactly as an older version would.
         fn set_level(&mut self, _level: u32) {}
 
         /// The revision of the current state. It never decreases, and grows with every request that changes what
@@ -209,8 +209,8 @@ count_methods! {
         /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
         fn query(&self, request: &[u8], reply: &mut Vec<u8>);
 
-        /// An upper bound on the keys that [`Service::query`] visits, or zero if they are few. A node answers only a
-        /// bounded amount in one step.
+        /// An upper bound on the number of keys that [`Service::query`] visits, or zero for a cheap query. The node
+        /// uses it to limit the read work per step.
         fn query_cost(&self, _request: &[u8]) -> usize {
             0
         }
@@ -219,35 +219,35 @@ count_methods! {
         /// [`Access::Read`] it must not write, whatever the client claims.
         fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-        /// Checks that there is room for a write that has passed [`Service::check`]. The caller may lack the right to
-        /// it, and must then learn nothing about the state, neither from the result nor from the time that it takes.
+        /// Checks that there is room for a write that has passed [`Service::check`]. The caller is not authorized yet:
+        /// neither the result nor the timing may leak state to an unauthorized caller.
         fn check_quota(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
             Ok(())
         }
 
-        /// Checks that `caller` may do something. Called on the state that executes a write or answers a read, and
+        /// Checks that `caller` may perform `action`. Called on the state that executes a write or answers a read, and
         /// before each response to a watch. For a write, all replicas must make the same decision.
         fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
             Ok(())
         }
 
-        /// A number for the user of `caller`, which becomes the owner of the caller's sessions. It is never given to
-        /// another user, and is below `u64::MAX`. `None` while the service does not check its callers.
+        /// The id of the caller's user, recorded as the owner of the caller's sessions. Ids are never reused, and are
+        /// below `u64::MAX`. `None` while authentication is disabled.
         fn identify(&self, _caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
             Ok(None)
         }
 
-        /// The limits of the user of `caller`.
+        /// The per-user limits that apply to `caller`.
         fn limits_of(&self, _caller: CallerRef<'_>) -> UserLimits {
             UserLimits::default()
         }
 
-        /// It must change whenever a caller may have lost a right.
+        /// The returned status must change whenever any caller may have lost a right.
         fn auth_status(&self) -> AuthStatus {
             AuthStatus::default()
         }
 
-        /// The line of the audit log for a write that was executed, if it needs one. It must contain no secret.
+        /// The audit log line for an executed write, if the write is audited. Must not contain secrets.
         fn describe(&self, _request: &[u8], _reply: &[u8]) -> Option<String> {
             None
         }
@@ -308,16 +308,15 @@ count_methods! {
         }
 
         /// Passes each key that has changed at revision `from` or later to `visit`, with the revision of the change, in
-        /// order. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once it has worked for
-        /// too long. Returns the revision to resume at: above [`Service::revision`] if no change is left.
+        /// order. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once its work budget is
+        /// spent. Returns the revision to resume at: above [`Service::revision`] if no change is left.
         fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
             from.max(self.revision().next())
         }
 
-        /// Appends the events of a watch, starting at `from`, whose revision is at least
-        /// [`Service::oldest_in_memory`]. It adds whole revisions, and stops once it has added `room` bytes or has
-        /// worked for too long. Returns the position to resume at: above [`Service::revision`] if no event is
-        /// left.
+        /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest_in_memory`].
+        /// It adds whole revisions, and stops once it has added `room` bytes or has spent its work budget. Returns the
+        /// position to resume at: above [`Service::revision`] if no event is left.
         ///
         /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
         /// other events.

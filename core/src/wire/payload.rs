@@ -54,7 +54,7 @@ impl Framed for PeerMessage {
 
 impl Framed for ClientRequest {
     const KIND: Kind = Kind::Request;
-    /// Room for a request of 10.5 MiB, the most that a member can be set to accept, with its head and header.
+    /// Fits the largest configurable request (10.5 MiB) plus headers.
     const FRAME_MAX: usize = 169 << 16;
     /// Room for a configuration change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;

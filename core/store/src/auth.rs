@@ -1,6 +1,7 @@
-//! The requests and replies about users, roles and tokens. The model is that of etcd.
+//! Requests and replies for managing users, roles and tokens. Follows etcd's RBAC model.
 //!
-//! The store never sees a password or a token, only their hashes. All three enums are in logs, so new variants go last.
+//! The store never sees a password or a token, only their hashes. All three enums are persisted, so add new variants
+//! only at the end.
 
 use crate::codec::{Codec, Cursor, push_bytes};
 use alloc::{string::String, vec::Vec};
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// The user that must exist while authentication is on, and the role that may do everything.
 pub const ROOT: &str = "root";
-/// The roles that need not be created. Their prefix keeps a script for etcd from granting one by accident.
+/// Built-in roles. The `ios:` prefix keeps scripts written for etcd from granting one by accident.
 pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
     (ROOT, Right::Root),
     ("ios:monitor", Right::Monitor),
@@ -27,11 +28,11 @@ pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::
 /// Why a member refuses these requests while older programs may be in its cluster.
 pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
-/// The limit for the number of users, and for that of roles.
+/// Maximum number of users, and separately of roles.
 pub(crate) const NAMES_MAX: usize = 4096;
 pub(crate) const ROLES_OF_USER_MAX: usize = 64;
 pub(crate) const PERMISSIONS_OF_ROLE_MAX: usize = 1000;
-/// The longest key of a permission, and the longest hash of a password.
+/// Maximum length of a key in a permission, and of a password hash.
 pub(crate) const FIELD_BYTES_MAX: usize = 1024;
 /// The limit for the encoded size of all roles.
 pub(crate) const ROLE_BYTES_MAX: usize = 16 << 20;
@@ -47,7 +48,7 @@ pub enum Allow {
     ReadWrite,
 }
 
-/// The right to a key or an interval, in etcd's form: an empty `end` means only `key`, and `\0` all keys from `key` on.
+/// Access to a key or a key range. As in etcd, an empty `end` means only `key`, and `\0` means all keys from `key` on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Permission {
     pub key: Vec<u8>,
@@ -55,14 +56,14 @@ pub struct Permission {
     pub allow: Allow,
 }
 
-/// What has limits.
+/// Whether limits apply to a user or to a role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Subject {
     User,
     Role,
 }
 
-/// The bytes that the keys with a prefix may take, and take now. A key counts with its value and its overhead.
+/// The storage limit and current usage of a key prefix, in bytes. Usage counts keys, values and per-key overhead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quota {
     pub prefix: Vec<u8>,
@@ -84,7 +85,7 @@ pub enum AuthRequest<'a> {
     DeleteUser {
         name: &'a str,
     },
-    /// Also ends the user's tokens and logins.
+    /// Also invalidates the user's tokens and logins.
     SetPassword {
         name: &'a str,
         password: Option<&'a str>,
@@ -124,9 +125,9 @@ pub enum AuthRequest<'a> {
         name: &'a str,
     },
     Roles,
-    /// Does nothing, but needs this right.
+    /// Only checks that the caller has this right.
     Check(Right),
-    /// Returns the hash of a password. Only a member may send this request and those about tokens.
+    /// Returns a user's password hash. Like the token requests, it may be sent only by a member.
     PasswordOf {
         name: &'a str,
     },
@@ -148,12 +149,12 @@ pub enum AuthRequest<'a> {
         name: &'a str,
         limits: UserLimits,
     },
-    /// Returns the limits in force. Those of a user include what his roles set.
+    /// Returns the effective limits. For a user, these include limits inherited from roles.
     ShowLimits {
         subject: Subject,
         name: &'a str,
     },
-    /// Sets a [`Quota`], or removes it. A new one visits all keys with the prefix.
+    /// Sets or removes a [`Quota`]. Adding a quota scans all keys with the prefix.
     SetQuota {
         prefix: &'a [u8],
         limit: Option<u64>,
@@ -211,13 +212,13 @@ pub enum AuthReply {
     TokenTtl(Span),
 }
 
-/// The reason why an [`AuthRequest`] has changed nothing.
+/// Why an [`AuthRequest`] failed. A failed request changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AuthError {
     NotEnabled,
     NoRootUser,
     NoRootRole,
-    /// While authentication is on, `root` keeps its user and its role.
+    /// The user `root` cannot be deleted or lose the role `root` while authentication is enabled.
     RootIsNeeded,
     UserExists,
     UserNotFound,
@@ -277,7 +278,7 @@ pub(crate) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(value).expect("plain values encode")
 }
 
-/// Returns `None` unless the bytes are exactly the encoding of a value.
+/// Decodes a value. Returns `None` unless `bytes` is its canonical encoding.
 pub(crate) fn from_bytes<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok().filter(|value| to_bytes(value) == bytes)
 }

@@ -14,8 +14,8 @@ pub struct WorkLimits {
     pub range_keys: usize,
     /// Keys that one request visits, with all its ranges, conditions and deletions.
     pub request_keys: usize,
-    /// After [`AllowLarge`](crate::Operation::AllowLarge), a request may visit this many keys more for each key of the
-    /// store. So it may touch all keys, but not a thousand times.
+    /// Number of additional full passes over the store's keys that [`AllowLarge`](crate::Operation::AllowLarge)
+    /// permits. A large request can touch every key, but its work stays bounded.
     pub key_passes: usize,
     /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A large request has
     /// no such limit.

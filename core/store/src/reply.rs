@@ -195,9 +195,9 @@ pub enum ExecutionError {
     FutureRevision(Revision),
     /// The request visits or deletes too many keys, or its result does not fit into a reply.
     TooLarge,
-    /// The request adds bytes below this prefix, beyond its quota of this many bytes.
+    /// The request would exceed the quota of this prefix. The number is the quota in bytes.
     OverQuota(Box<[u8]>, u64),
-    /// The user owns as many leases as his limit allows.
+    /// The user's lease limit is reached.
     TooManyLeases(u64),
 }
 
@@ -407,7 +407,7 @@ fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
 }
 
-/// Maximum bytes of all keys in a reply at which ranges continue. Two keys of the largest size fit.
+/// Maximum total bytes of the continuation keys in one reply. Enough for two keys of the maximum size.
 const NEXT_KEY_BYTES_MAX: usize = 20 << 20;
 
 /// Writes the reply to one request.
@@ -423,9 +423,9 @@ pub(super) struct Writer<'a> {
     deletion_bytes_left: usize,
     /// Bytes that remain of [`NEXT_KEY_BYTES_MAX`].
     next_key_bytes_left: usize,
-    /// The next item fits, however long it is.
+    /// Whether the next item is exempt from the size limit.
     has_room_for_any_item: bool,
-    /// The next count may use the index of keys. That work is not limited, so a request does it only once.
+    /// Whether the next count may use the key index. Such a count is unmetered, so each request gets only one.
     may_count_by_index: bool,
 }
 
@@ -482,7 +482,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Lets the request visit this many keys more, and delete any amount.
+    /// Raises the request's budget of visited keys by `visits`, and lifts its limit on deletions.
     pub fn allow_large(&mut self, visits: usize) {
         (self.visits_left, self.deletion_bytes_left) = (self.visits_left.saturating_add(visits), usize::MAX);
     }

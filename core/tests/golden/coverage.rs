@@ -25,7 +25,7 @@ names!(NOTES, Note {
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..)
 } except {
-    // Scripts have no users. The tests of the program look for these two in the log of a member.
+    // Golden scripts have no users. The integration tests check these two events in a member's log.
     Audit, Denied
 });
 

@@ -1,4 +1,4 @@
-//! The users in the data directories from level 3 on: how they were written, and what they must still mean.
+//! Writes the users in the recorded data directories (level 3 and later), and checks that they still work.
 
 use super::{Cluster, N0};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use iosdb_store::{
 
 const LEASE: LeaseId = LeaseId(7);
 const TOKEN: [u8; 32] = [9; 32];
-/// Ada is added by the second change of users.
+/// `ada` is added at auth revision 2.
 const PASSWORD_VERSION: u64 = 2;
 const ADAS_SESSION: SessionId = SessionId { index: Index(23), position: 0 };
 

@@ -18,7 +18,7 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-/// Counts the states that members have read from a snapshot: their own, and that of a peer.
+/// Counts snapshot loads, as `[from the member's own disk, from a peer]`.
 #[derive(Default)]
 struct Snapshots([usize; 2]);
 

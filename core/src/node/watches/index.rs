@@ -21,8 +21,8 @@ struct Interval<W> {
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
-    /// The number of the last search that found an interval in this subtree, and what `last_ending` is among the
-    /// intervals that this search has not found.
+    /// The number of the last search that matched in this subtree, and `last_ending` restricted to the intervals which
+    /// that search has not reported yet.
     last_ending_unfound: (u64, Option<usize>),
 }
 
@@ -152,8 +152,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
 }
 
 /// A search that reports each interval only once. Many keys may change at one revision, and many watchers may share an
-/// interval, so reporting every pair of key and watcher could exhaust memory. It does not visit an interval again
-/// either, so its time does not grow with the product of keys and intervals.
+/// interval, so reporting every pair of key and watcher could exhaust memory. Reported intervals are also skipped in
+/// later lookups, which avoids O(keys * intervals) time.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
 }
@@ -166,7 +166,7 @@ impl<W: Ord + Copy> Search<'_, W> {
         self.index.recent.iter_mut().for_each(|interval| _ = interval.visit_if_new_match(search_number, key, visit));
     }
 
-    /// Returns whether it has found an interval.
+    /// Returns whether any interval matched.
     fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) -> bool {
         if !self.index.last_ending_unfound(begin, end).is_some_and(|last| self.index.sorted[last].ends_after(key)) {
             return false;

@@ -86,7 +86,7 @@ pub(super) struct Watches {
     next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
-    /// The revision of users and roles at which the rights of all watches were last checked.
+    /// The auth revision at which the rights of all watches were last checked.
     auth_revision: u64,
 }
 
@@ -102,7 +102,7 @@ struct Watch {
     /// How many changes of revision `next` have already been read, if that revision is sent in parts.
     offset: u64,
     is_behind: bool,
-    /// The watch has started in the past, or one read was not enough, and it has not been synced since.
+    /// Set if the watch started at a past revision or needed more than one read. Cleared once the watch is synced.
     is_catching_up: bool,
     /// The watch is catching up, and its next read might scan many changes without finding an event.
     may_scan_in_vain: bool,
@@ -129,7 +129,7 @@ struct CachedResponse {
 /// The work of one call of [`Watches::serve`].
 struct Step<'l> {
     limits: &'l Limits,
-    /// The bytes sent, and the equivalent of all other work.
+    /// Bytes sent, plus all other work converted to bytes.
     bytes: usize,
     cached: Option<CachedResponse>,
     has_scanned_in_vain: bool,
@@ -303,7 +303,7 @@ impl Watches {
             self.slow.entry(connection).or_default();
             return;
         }
-        // The order is kept. Otherwise the first watches of a slow client would starve the others.
+        // Requeue in the same order, so that a slow client's first watches do not starve its other watches.
         for tag in self.slow.remove(&connection).unwrap_or_default() {
             self.watches.get_mut(&(connection, tag)).expect("only existing watches are queued").is_queued = false;
             self.enqueue((connection, tag));
@@ -344,7 +344,7 @@ impl Watches {
         }
     }
 
-    /// Queues the watches that have lost their right, so that they end even if their keys do not change.
+    /// Queues the watches that are no longer authorized, so that they are cancelled even if their keys never change.
     #[cold]
     fn queue_forbidden<S: Service>(&mut self, service: &S) {
         self.auth_revision = service.auth_status().revision;
@@ -404,7 +404,7 @@ impl Watches {
         {
             self.serve_one(service, id, &mut step, out);
         }
-        // At least one watch catches up in each step, however busy the others are.
+        // Serve at least one catching-up watch per step, so that synced watches cannot starve the backlog.
         while let Some(id) = self.backlog.pop_front() {
             self.serve_one(service, id, &mut step, out);
             if !step.has_room() {

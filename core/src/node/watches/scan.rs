@@ -22,7 +22,7 @@ const FIRST_ID: WatchId = (ConnectionId(0), 0);
 pub(super) struct SharedScan {
     /// The parked watches, each with its next revision.
     parked: BTreeSet<(Revision, WatchId)>,
-    /// Where the last piece of the scan has ended. The scan reaches the end of the history before it starts again, so
+    /// The revision at which the scan resumes. The scan reaches the end of the history before it starts again, so
     /// watches that arrive with older revisions do not delay the others.
     position: Revision,
 }
@@ -46,11 +46,11 @@ impl SharedScan {
 }
 
 impl Watches {
-    /// Scans the next piece of the history.
+    /// Scans the next chunk of the history.
     pub(super) fn advance_scan<S: Service>(&mut self, service: &S) {
         let SharedScan { parked, position } = &mut self.scan;
         let Some(&(from, _)) = parked.range((*position, FIRST_ID)..).next().or(parked.first()) else { return };
-        // The first change of the piece that affects each watch.
+        // For each watch, the first change in this chunk that affects it.
         let mut first_changes = BTreeMap::new();
         let is_freed = from < service.oldest_in_memory();
         let end = if is_freed {
@@ -65,7 +65,7 @@ impl Watches {
         let passed: Vec<_> = parked.extract_if((from, FIRST_ID)..(end, FIRST_ID), |_| true).collect();
         for (next, id) in passed {
             let watch = self.watches.get_mut(&id).expect("only existing watches are parked");
-            // A watch whose changes are freed stays where it is, and is refused when it is served.
+            // Do not advance a watch whose changes are already freed. It is refused when it is next served.
             let first_change = if is_freed { Some(next) } else { first_changes.get(&id).copied() };
             watch.next = first_change.map_or(end, |revision| revision.max(next));
             if first_change.is_none() && end <= service.revision() {

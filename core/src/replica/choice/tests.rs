@@ -22,7 +22,7 @@ fn empty() -> Answer {
     Answer { complete: true, ..Answer::default() }
 }
 
-/// An answer with an entry at `K`, which `fill` completes.
+/// An answer with an entry at `K`, which `fill` populates.
 fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> Answer {
     let mut entry =
         PromiseEntry { index: K, accepted: None, omitted: None, committed: false, unknown: None, certain: false };

@@ -27,10 +27,10 @@
 //! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
-//! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who has
-//! registered it, or who first uses an older one. For everybody else it does not exist. The sessions of a gateway carry
-//! the requests of many users, and belong to the members. A user gets a further session only while he has fewer
-//! than are free, so he cannot take them all.
+//! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
+//! it. A session that predates authentication goes to its first user. Other users cannot see the session. The sessions
+//! of a gateway carry the requests of many users, and belong to the members. A user may open a session only while
+//! owning fewer sessions than remain free, so no user can take them all.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
@@ -97,7 +97,7 @@ pub enum CommandResult {
     /// A limit of the replicated state is reached: the number of sessions, or the total size of one batch's replies.
     /// Nothing was executed.
     Overloaded,
-    /// The caller may not do this. This copy was not executed, and its result is not kept.
+    /// The caller is not authorized. This copy was not executed, and its result is not kept.
     Denied(Denial),
 }
 
@@ -287,7 +287,7 @@ impl<S: Service> Machine<S> {
         replies.distribute(&mut answers[first..]);
     }
 
-    /// Returns the owner of the caller's sessions, and refuses a command in the session of another owner.
+    /// Returns the caller's owner id. Refuses a command whose session belongs to someone else.
     #[inline]
     fn check_owner(
         &mut self,
@@ -395,8 +395,8 @@ impl<S: Service> Machine<S> {
         self.origin
     }
 
-    /// The [level](crate::level) that a program needs to read this state. A restored cluster has the first level, but
-    /// may have the users of its backup.
+    /// The [level](crate::level) that a program needs to read this state. It may exceed the cluster's level after a
+    /// backup with users is restored.
     pub(crate) fn level(&self) -> u32 {
         if self.service.auth_status().revision > 0 { USERS_LEVEL } else { FIRST_LEVEL }
     }

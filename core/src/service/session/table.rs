@@ -147,7 +147,7 @@ impl Sessions {
         }
     }
 
-    /// Gives a session to `owner`, unless it has an owner. Returns false if it belongs to another one.
+    /// Assigns an unowned session to `owner`. Returns false if the session belongs to someone else.
     pub fn claim(&mut self, id: SessionId, owner: NonZeroU64) -> bool {
         if let Some(present) = self.by_id.get(&id).and_then(|session| session.owner) {
             return present == owner;

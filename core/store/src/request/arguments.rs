@@ -66,7 +66,7 @@ impl<'a> Keys<'a> {
 impl crate::auth::Permission {
     pub fn keys(&self) -> Keys<'_> {
         match (&self.key[..], &self.end[..]) {
-            // etcd has no empty key, so this is its way to write all keys.
+            // etcd's notation for all keys, because etcd has no empty key.
             (b"\0", b"\0") => Keys::ALL,
             (key, b"") => Keys::One(key),
             (key, b"\0") => Keys::From(key),
@@ -157,9 +157,9 @@ pub struct Range<'a> {
     pub modified: (Revision, Revision),
     /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
-    /// Set if the range continues a read that has begun at the revision `at`. In a read-only request it then
-    /// succeeds although `at` is compacted, while the member still has that history in memory. It also sees this many
-    /// changes of the revision after `at`, which is the state in the middle of a transaction.
+    /// Set if the range continues a paginated read at revision `at`. A read-only request then succeeds even if `at` is
+    /// compacted, as long as that history is still in memory. The value is the number of changes of revision `at + 1`
+    /// that are visible too, which allows reading the state in the middle of a transaction.
     pub continuation: Option<u64>,
 }
 

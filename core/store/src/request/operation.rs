@@ -100,8 +100,8 @@ pub enum Operation<'a> {
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
     /// Lifts the [limits](crate::WorkLimits) on the keys that later operations in this request compare, delete, or
-    /// attach to a lease. Such a request may pause all others for seconds. It needs this permission, so that a request
-    /// that was refused in an existing log stays refused.
+    /// attach to a lease. Such a request may pause all others for seconds. This is opt-in, so that replaying an
+    /// existing log still refuses the same requests.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
@@ -135,7 +135,7 @@ impl<'a> Operation<'a> {
         Operation::Range(Range { part: Part::Count, ..Range::new(keys) })
     }
 
-    /// The first operation of a request, if it is about users.
+    /// The first operation of `request`, if it is an auth operation.
     #[inline]
     pub fn auth_of(request: &'a [u8]) -> Option<AuthRequest<'a>> {
         AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
@@ -234,7 +234,7 @@ impl<'a> Operation<'a> {
 }
 
 impl AuthRequest<'_> {
-    /// The request of the store that has only this operation.
+    /// Encodes a store request that consists of this operation alone.
     pub fn to_bytes(self) -> bytes::Bytes {
         crate::encode_list(&[Operation::Auth(self)]).into()
     }

@@ -4,14 +4,14 @@ use super::Store;
 use crate::{Keys, List, Operation, Order};
 use iosdb_core::{CallerRef, Span, Time, rights::Action};
 
-/// The time for one key, with a reserve for slow machines, and for members that execute one after the other.
+/// Estimated time per key, with a margin for slow machines and for members that execute the batch one after another.
 const DELETION_TIME: Span = Span(8_000);
 const VISIT_TIME: Span = Span(500);
 
-/// Bounds the work of the estimate itself, as that of the execution is bounded.
+/// Limits the work of the estimate in the same way as the work of the execution.
 struct Budget {
     keys_left: usize,
-    /// What the first [`Operation::AllowLarge`] adds.
+    /// The extra visits that the first [`Operation::AllowLarge`] grants.
     large_visits: usize,
 }
 

@@ -283,7 +283,8 @@ impl Store {
         Some(())
     }
 
-    /// Below the level of users, the reply is that of an older program, which cannot decode the request.
+    /// Executes an auth request. If the cluster's level does not support users yet, replies like an older version,
+    /// which cannot decode the request.
     fn manage_users(
         &mut self,
         at: &ApplyContext,

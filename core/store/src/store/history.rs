@@ -132,8 +132,8 @@ pub(super) struct History {
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
     unwritten: Range<u64>,
-    /// The first of those changes, which were compacted and freed meanwhile. The snapshot owns them, so that later
-    /// changes are freed however long it takes.
+    /// The prefix of `unwritten` that has since been compacted and freed. It is moved here, so that a slow snapshot
+    /// does not keep later changes from being freed.
     saved: VecDeque<Change>,
     /// Changes before this position have been freed.
     freed_until: u64,
@@ -442,7 +442,7 @@ impl History {
         }
     }
 
-    /// Forgets the first `count` changes, with these sums of their weights and hashes.
+    /// Marks the first `count` changes as compacted. `weight` and `hash` are their totals.
     fn forget(&mut self, count: u64, weight: u64, hash: u64) {
         self.bytes -= weight;
         self.compacted_bytes += weight;
@@ -454,7 +454,7 @@ impl History {
         self.compacted_bytes > bytes_max
     }
 
-    /// Frees the oldest compacted changes until the others take at most `bytes_max` bytes, or for a bounded time.
+    /// Frees the oldest compacted changes until at most `bytes_max` bytes of them remain. The work per call is bounded.
     #[inline]
     pub fn free(&mut self, bytes_max: u64) {
         let end = self.freed_until + FREED_CHANGES_MAX;

@@ -100,7 +100,7 @@ impl Leases {
         self.leases.get(&lease)?.keys.range(Key::new(from)..).next()
     }
 
-    /// The number of keys of each lease that has expired by `log_time`, in the order of their ends.
+    /// The number of keys of each lease that has expired by `log_time`, in order of expiry.
     pub fn expired_sizes(&self, log_time: Time) -> impl Iterator<Item = usize> {
         self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())
     }

@@ -59,7 +59,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The most that a member can be set to accept. A client does not know the member's own limits.
+    /// The highest configurable limits. Clients use these, because they do not know a member's actual limits.
     pub fn highest() -> Self {
         Self { key_bytes_max: 10 << 20, value_bytes_max: 10 << 20, request_bytes_max: 21 << 19, ..Self::default() }
     }
@@ -201,7 +201,7 @@ impl Store {
         self.limits.compacted_bytes_max.min(self.history_bytes)
     }
 
-    /// The keys that a large request may visit in addition.
+    /// The number of extra keys that a large request may visit.
     fn large_visits(&self) -> usize {
         self.work_limits.key_passes.saturating_mul(self.len())
     }
@@ -362,7 +362,8 @@ impl Service for Store {
 
     #[inline]
     fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        // The estimate evaluates conditions, so its duration would reveal values. A forbidden write adds nothing.
+        // Skip the estimate for an unauthorized write, which is denied later anyway. The estimate evaluates conditions,
+        // so its timing could leak values.
         if self.bytes() <= self.limits.quota_bytes || self.authorize(caller, Action::Request(request)).is_err() {
             return Ok(());
         }

@@ -39,7 +39,7 @@ struct Growth {
 }
 
 impl Store {
-    /// The store must be over its quota.
+    /// Must be called only while the store is over its quota.
     pub(super) fn check_growth(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let quota = self.limits.quota_bytes;
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
@@ -143,7 +143,7 @@ fn forbids(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
     operations.items().any(|operation| match operation {
         Operation::If { then, otherwise, .. } => forbids(kind, then) || forbids(kind, otherwise),
         Operation::PutSequential { .. } | Operation::Grant { .. } => true,
-        // Without a login, nobody could clear the alarm.
+        // Allow auth operations, because clearing the alarm may require a login.
         Operation::Alarm { .. } | Operation::Refresh { .. } | Operation::Auth(_) => false,
         other => other.written_key().is_some() || kind == AlarmKind::Corrupt && other.writes(),
     })

@@ -25,7 +25,7 @@ pub(super) enum Pagination {
     Forbidden,
 }
 
-/// Each of these many bytes that a sort compares counts as one more visited key.
+/// A sort is charged one extra key visit per this many compared bytes.
 const SORTED_BYTES_PER_VISIT: usize = 1024;
 
 impl Store {
@@ -198,7 +198,8 @@ impl Store {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
             let compared_bytes = match (range.order.by, entry) {
-                // Older programs count keys only, and none of them is in a cluster with authentication.
+                // Older versions do not charge for bytes. To stay deterministic, charge only with authentication
+                // enabled, which rules such members out.
                 _ if !self.users.status.is_enabled => 0,
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),

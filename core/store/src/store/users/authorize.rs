@@ -1,4 +1,4 @@
-//! The authorizer: a pure function of the state, the caller and what the caller wants to do.
+//! Authorization, as a pure function of the state, the caller and the action.
 //!
 //! A request needs the rights of all its operations, in both branches of each transaction, so the verdict does not
 //! depend on any value. The matches have no wildcards: a new operation does not compile without a rule.
@@ -40,7 +40,7 @@ impl Users {
         }
     }
 
-    /// The id that owns the caller's sessions and leases. `None` while authentication is off.
+    /// The owner id for the caller's sessions and leases. `None` while authentication is disabled.
     #[inline]
     pub fn identify(&self, caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
         const MEMBER_ID: NonZeroU64 = NonZeroU64::new(u64::MAX - 1).expect("it is not zero");
@@ -51,7 +51,7 @@ impl Users {
     }
 }
 
-/// The operation of a request, if it is about users. Such an operation is alone in its request.
+/// The auth operation in `action`, if any. An auth operation is always the only operation of its request.
 #[inline]
 fn auth_request(action: Action<'_>) -> Option<AuthRequest<'_>> {
     if let Action::Request(request) = action { Operation::auth_of(request) } else { None }
@@ -89,7 +89,7 @@ impl Store {
     }
 }
 
-/// A member compacts the history, and keeps the sessions of its gateway. It reads no keys.
+/// Members may compact the history and manage their gateways' sessions, but may not read keys.
 fn allows_member(action: Action<'_>) -> bool {
     match action {
         Action::Request(request) => {
@@ -100,7 +100,7 @@ fn allows_member(action: Action<'_>) -> bool {
     }
 }
 
-/// The check of one request of a user who lacks the role `root`.
+/// Authorizes one request from a user without the role `root`.
 struct Check<'s> {
     store: &'s Store,
     name: &'s str,
@@ -127,7 +127,7 @@ impl<'s> Check<'s> {
                 };
                 may_attach && self.writes(Keys::One(key)) && (!previous || self.reads(Keys::One(key)))
             }
-            // With a limit, the reply names the next key.
+            // A delete with a limit reveals the next key, so it also needs read permission.
             Operation::Delete { keys, limit, previous } => {
                 self.writes(keys) && (!previous && limit == u32::MAX || self.reads(keys))
             }
@@ -192,9 +192,9 @@ impl<'s> Check<'s> {
         covers(self.roles.iter().map(|role| intervals(role)), keys)
     }
 
-    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, that needs write on all its
-    /// keys, so nobody keeps a lock after losing the right to it. A lease that does not exist has no keys, and the
-    /// operation then fails by itself.
+    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, that needs write permission
+    /// on all its keys, so nobody keeps a lock after losing the right to it. A lease that does not exist has no keys,
+    /// and the operation then fails by itself.
     fn uses(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
             Some(owner) if *owner != self.user.id => false,
@@ -203,7 +203,8 @@ impl<'s> Check<'s> {
         }
     }
 
-    /// Looks at one key in each writable interval, so a lease with many keys costs no more than one with few.
+    /// Whether all keys of `lease` are writable. Checks one key per writable interval, so the cost does not grow with
+    /// the number of keys.
     fn writes_keys_of(&self, lease: LeaseId) -> bool {
         let mut from: &[u8] = b"";
         while let Some(key) = self.store.leases.first_key_from(lease, from) {

@@ -34,7 +34,7 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
     Some(detailed.unwrap_or_else(|| operation.name().into()))
 }
 
-/// Describes a request that has changed users, roles, alarms or the extent of the history.
+/// Describes a request that changed users, roles or alarms, or the range of revisions in the history.
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
     let text = match List::new(request).into_iter().next()?? {
         Operation::Auth(request) => describe_change(request)?,

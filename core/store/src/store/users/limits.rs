@@ -1,4 +1,4 @@
-//! The limits that an administrator sets for users and roles, and the quotas for the bytes below a prefix.
+//! Per-user and per-role limits, and storage quotas for key prefixes.
 
 use super::{LIMITS, QUOTA, User, Users, table::Table};
 use crate::{
@@ -19,19 +19,19 @@ use iosdb_core::{
     rights::UserLimits,
 };
 
-/// Has no row without a limit, and none for a user or role that does not exist.
+/// Invariant: every row sets at least one limit, and refers to an existing user or role.
 pub(super) type LimitsTable = Table<(Subject, String), UserLimits, LIMITS>;
 
-/// No prefix begins with another, so a key is below at most one. Both maps have the same prefixes.
+/// Invariants: prefixes do not nest, so at most one quota applies to a key. Both maps have the same prefixes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::store) struct Quotas {
     pub(super) limits: Table<Vec<u8>, u64, QUOTA>,
-    /// The sum of the weights of the entries below each prefix.
+    /// The total weight (approximate bytes) of the entries under each prefix.
     used: BTreeMap<Vec<u8>, u64>,
 }
 
 impl Quotas {
-    /// Records that an entry of `key` has gained or lost weight.
+    /// Updates the usage of the quota that covers `key`, if any.
     #[inline]
     pub fn count(&mut self, key: &[u8], added: u64, removed: u64) {
         if !self.used.is_empty()
@@ -52,7 +52,7 @@ impl Quotas {
         rows.map(|((prefix, limit), used)| Quota { prefix: prefix.clone(), limit: *limit, used: *used }).collect()
     }
 
-    /// Sets or removes a quota. A new one counts nothing until [`Store::count_new_quotas`].
+    /// Sets or removes a quota. The usage of a new quota is computed later, by [`Store::count_new_quotas`].
     pub(super) fn set(&mut self, prefix: &[u8], limit: Option<u64>) -> Result<(), AuthError> {
         if !self.limits.contains_key(prefix) {
             if limit.is_none() {
@@ -78,7 +78,8 @@ fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
 }
 
 impl Users {
-    /// The limits of a caller: for each, the user's own, or else the highest of those that his roles have.
+    /// The effective limits of a caller. A limit set on the user takes precedence; otherwise the highest limit among
+    /// the user's roles applies.
     #[inline]
     pub fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
         if self.limits.is_empty() || !self.status.is_enabled {
@@ -109,7 +110,7 @@ impl Users {
         self.limits.set((subject, name.into()), Some(limits).filter(|limits| *limits != UserLimits::default()));
     }
 
-    /// Fails if the caller may own no further lease.
+    /// Fails if the caller has reached the lease limit.
     pub fn check_lease_limit(&self, caller: CallerRef<'_>) -> Result<(), ExecutionError> {
         match (self.limits_of(caller).leases, self.identify(caller)) {
             (Some(limit), Ok(Some(user))) if self.lease_counts.of(Tenant(user.get())) >= limit.get() as usize => {
@@ -121,7 +122,7 @@ impl Users {
 }
 
 impl Store {
-    /// Counts the keys below the prefixes that have just got a quota.
+    /// Computes the initial usage of newly added quotas.
     pub(in crate::store) fn count_new_quotas(&mut self) {
         let Quotas { limits, used } = &self.users.quotas;
         if used.len() < limits.len() {
@@ -137,7 +138,7 @@ impl Store {
         entries.filter_map(|(key, entry)| Some(entry?.weight(key))).sum()
     }
 
-    /// Fails if the changes since `start` have added bytes below a prefix that is above its quota now.
+    /// Fails if the changes since `start` have grown a prefix that is now over its quota.
     #[inline]
     pub(in crate::store) fn check_prefix_quotas(&self, start: Position) -> Result<(), ExecutionError> {
         let quotas = &self.users.quotas;

@@ -1,4 +1,4 @@
-//! Executes the requests about users, roles and tokens. Their callers are authorized already.
+//! Executes auth requests, which must already be authorized.
 
 use super::{User, Users, roles::Role, tokens::Token};
 use crate::auth::{
@@ -192,7 +192,7 @@ impl Users {
         self.users.get(name).ok_or(AuthError::UserNotFound)
     }
 
-    /// A role that may be changed. As in etcd, `root` is one only if it was added.
+    /// Looks up a modifiable role. As in etcd, `root` is modifiable only if it was added explicitly.
     fn role(&self, name: &str) -> Result<&Role, AuthError> {
         require(!name.starts_with(BUILT_IN_PREFIX), AuthError::BuiltInRole)?;
         self.roles.get(name).ok_or(AuthError::RoleNotFound)

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use table::Table;
 use tokens::Tokens;
 
-// The first bytes of the parts of a snapshot.
+// The tags of the snapshot parts.
 const STATUS: u8 = 64;
 const USER: u8 = 65;
 const ROLE: u8 = 66;
@@ -43,10 +43,10 @@ const TOKEN_TTL: u8 = 71;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct User {
-    /// The revision that added the user. A later user with the same name inherits no lease and no session.
+    /// The auth revision at which the user was added. So a recreated user inherits no leases or sessions.
     id: NonZeroU64,
     password: Option<String>,
-    /// The revision that set the password.
+    /// The auth revision at which the password was set.
     version: u64,
     roles: BTreeSet<String>,
 }
@@ -55,7 +55,7 @@ struct User {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Users {
     pub status: AuthStatus,
-    /// Whether all members understand requests about users.
+    /// Whether the cluster's level supports users.
     pub has_level: bool,
     users: Table<String, User, USER>,
     roles: Table<String, Role, ROLE>,
@@ -73,7 +73,7 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Whether requests about users are executed. A restored cluster has the first level, and may still have users.
+    /// Whether auth requests are supported. A restored cluster starts at the first level, but may already have users.
     pub fn is_available(&self) -> bool {
         self.has_level || self.status.revision > 0
     }
@@ -111,7 +111,7 @@ impl Users {
         previous
     }
 
-    /// Starts a snapshot, or aborts it.
+    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress.
     pub fn capture(&mut self, is_wanted: bool) {
         self.captured_status = (is_wanted && self.status.revision > 0).then_some(self.status);
         self.users.capture(is_wanted);

@@ -1,4 +1,4 @@
-//! A role, and whether several roles together cover some keys.
+//! Roles, and the check whether a set of roles covers a key range.
 
 use crate::{
     Keys,
@@ -30,7 +30,7 @@ impl From<Role> for Vec<Permission> {
     }
 }
 
-/// Intervals in ascending order, which neither overlap nor touch.
+/// Sorted, disjoint and non-adjacent key intervals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Intervals(Vec<KeyRange>);
 
@@ -58,7 +58,7 @@ impl Intervals {
 /// Whether each of `keys` is in an interval of some role. An empty interval counts as its first key.
 pub(super) fn covers<'r>(roles: impl Iterator<Item = &'r Intervals> + Clone, keys: Keys<'_>) -> bool {
     let mut from = keys.first();
-    // `from` grows in each round, so each interval is found at most once.
+    // The loop terminates: `from` strictly increases, so each interval is found at most once.
     while let Some(range) = roles.clone().find_map(|intervals| intervals.around(from)) {
         match (keys, range.end.as_deref()) {
             (_, None) | (Keys::One(_), _) => return true,

@@ -10,7 +10,7 @@ use iosdb_core::{
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Each row is one part of a snapshot, which begins with `TAG`. `hash` and `bytes` are sums over the encoded rows.
+/// Each row is stored as one snapshot part, tagged with `TAG`. `hash` and `bytes` are sums over the encoded rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Table<K, V, const TAG: u8> {
     rows: BTreeMap<K, V>,
@@ -60,7 +60,7 @@ where
         (xxh3_64_with_seed(&row, TAG.into()), row.len())
     }
 
-    /// Starts a snapshot, or aborts it. An empty table takes no step.
+    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress. An empty table is skipped.
     pub fn capture(&mut self, is_wanted: bool) {
         self.capture = (is_wanted && !self.rows.is_empty()).then(Capture::begin);
     }

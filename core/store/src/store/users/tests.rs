@@ -226,7 +226,7 @@ fn snapshots_keep_users_and_a_restore_drops_tokens() {
     );
 }
 
-/// The keys of the random test, in order. Neighbours touch, so that an error of one byte in a bound matters.
+/// The keys of the random test, in order. Some are adjacent, to expose off-by-one errors in bounds.
 const KEYS: [&[u8]; 10] = [b"", b"\0", b"a", b"a\0", b"a0", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"];
 
 struct Random(ChaCha8Rng);
@@ -240,7 +240,7 @@ impl Random {
         self.pick(&[false, true])
     }
 
-    /// Any spelling of an interval, with a preference for the keys in `usual`.
+    /// A random interval in any notation, biased toward the keys in `usual`.
     fn keys(&mut self, usual: &[&'static [u8]]) -> Keys<'static> {
         let [first, end] =
             [(); 2].map(|()| if self.pick(&[true, false, false, false]) { self.pick(&KEYS) } else { self.pick(usual) });
@@ -315,8 +315,8 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
     })
 }
 
-/// Runs 100 requests of `ada` on two stores that differ only in keys that she may neither read nor write. Returns how
-/// many she was allowed. The expected rights come from a plain search of the permissions.
+/// Runs 100 requests as `ada` on two stores that differ only in keys which `ada` cannot access. Returns the number of
+/// allowed requests. The expected rights come from a linear search of the permissions.
 fn check_noninterference(random: &mut Random) -> usize {
     let (mut one, mut granted) = (Harness::new(), Vec::new());
     one.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();

@@ -12,9 +12,9 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A further token replaces the user's oldest one. Clients of etcd log in for each stream that they open.
+/// Maximum tokens per user; a new token then evicts the oldest. High, because etcd clients log in for every stream.
 const TOKENS_OF_USER_MAX: usize = 16_384;
-/// From this total on, that also happens to a user who has [`TOKENS_OF_USER_MIN`]. No user loses a token to another.
+/// At this total, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. A login never evicts another user's token.
 const TOKENS_MAX: usize = 65_536;
 const TOKENS_OF_USER_MIN: usize = 64;
 /// At most this many expired tokens are removed before one batch.
@@ -28,7 +28,7 @@ pub(super) struct Token {
     pub end: Time,
 }
 
-/// `by_end` has each token once, and so has `by_user`, which has no empty set.
+/// Invariants: `by_end` and `by_user` each index every token exactly once, and `by_user` has no empty sets.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tokens {
     pub table: Table<TokenHash, Token, TOKEN>,
