@@ -20,7 +20,7 @@ use std::{
 use tempfile::TempDir;
 
 const TOKEN: &str = "secret";
-/// The programs of Kubernetes need seconds of processor time to start, and other tests run beside them.
+/// Generous, because Kubernetes components need seconds of CPU time to start, and other tests run concurrently.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -80,7 +80,7 @@ impl Kubernetes {
         let options = [
             &format!("--etcd-servers={}", self.etcd_servers),
             &format!("--bind-address={}", self.host),
-            // A loopback address is refused here. Without a reconciler, nothing uses this one.
+            // This flag rejects loopback addresses. The dummy address is unused, because the reconciler is off.
             "--advertise-address=192.0.2.1",
             "--endpoint-reconciler-type=none",
             "--service-cluster-ip-range=10.0.0.0/24",
@@ -97,7 +97,7 @@ impl Kubernetes {
         let mut server = self.start("kube-apiserver", &[&options, extra_options].concat());
         eventually_within(START_TIMEOUT, "the API server is ready", || {
             assert_eq!(server.0.try_wait().unwrap(), None, "the API server has ended");
-            // Each `curl` takes processor time from the server.
+            // Poll slowly, because each `curl` competes with the server for CPU.
             thread::sleep(Duration::from_millis(200));
             ["/readyz", "/api/v1/namespaces/default"].iter().all(|path| self.request("GET", path, "").0 == 200)
         });
@@ -106,7 +106,7 @@ impl Kubernetes {
 
     fn start_controller_manager(&self) -> Process {
         let options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--controllers=deployment,replicaset"];
-        // With an election, it would exit when a busy machine delays the renewal of its lease.
+        // Disable leader election: the controller manager would exit if a busy machine delayed its lease renewal.
         self.start("kube-controller-manager", &[&options[..], &["--leader-elect=false"]].concat())
     }
 
@@ -268,7 +268,7 @@ fn peak_memory(cluster: &Cluster, id: u8) -> u64 {
     peak.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
 }
 
-/// Lowers the peak to the current resident memory, and returns that.
+/// Resets the peak to the current resident memory, and returns the new value.
 fn reset_peak_memory(cluster: &Cluster, id: u8) -> u64 {
     fs::write(format!("/proc/{}/clear_refs", cluster.pid(id).as_raw_pid()), "5").unwrap();
     peak_memory(cluster, id)
@@ -286,14 +286,14 @@ fn timed_an_api_server_restarts_with_large_secrets_in_little_memory() {
     let names: BTreeSet<String> = (0..COUNT).map(|number| format!("secret-{number}")).collect();
     for name in &names {
         let secret = format!(r#"{{"metadata": {{"name": "{name}"}}, "data": {{"value": "{base64}"}}}}"#);
-        // An attempt that has timed out may have created it.
+        // Accept 409: an earlier attempt that timed out may have created the Secret.
         eventually("the Secret is created", || matches!(kubernetes.request("POST", SECRETS, &secret).0, 201 | 409));
     }
     drop(api_server);
 
     let before = [0, 1, 2].map(|id| (id, reset_peak_memory(&cluster, id)));
     let _api_server = kubernetes.start_api_server(&[]);
-    // Parsing all values would take an unoptimised test too long. So it checks their total size, and lists the names.
+    // Parsing all values is too slow in a debug build, so check only their total size and their names.
     let list = |media_type: &str| {
         let output = kubernetes.curl(SECRETS).args(["--fail", "--header", &format!("Accept: {media_type}")]).output();
         output.inspect(assert_success).unwrap().stdout

@@ -1,4 +1,4 @@
-//! Machines in network namespaces of their own, and a capture of all traffic between them. This needs root.
+//! Emulates machines with network namespaces, and captures all traffic between them. Requires root.
 
 use crate::{
     fixture::{Process, assert_success, clean, eventually},
@@ -14,12 +14,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The kernel holds this many bytes of captured packets, which is many times what a test sends.
+/// Size of the kernel's capture buffer, far more than any test sends.
 const CAPTURE_BYTES: usize = 512 << 20;
 
-/// Three machines, 10.0.0.1 to 10.0.0.3, on a bridge. The bridge is on a fourth machine, which has the test.
+/// Three machines, 10.0.0.1 to 10.0.0.3, on a bridge. The bridge is on a fourth machine, which runs the test.
 pub struct Network {
-    /// A process for each namespace, which keeps it alive.
+    /// One process per namespace, to keep the namespace alive.
     machines: [Process; 3],
     capture: OwnedFd,
     packets: Vec<Packet>,
@@ -86,7 +86,7 @@ impl Network {
     }
 }
 
-/// A captured packet. `from` and `to` are the last numbers of its addresses.
+/// A captured packet. `from` and `to` are the last octets of its IP addresses.
 pub struct Packet {
     pub from: u8,
     pub to: u8,

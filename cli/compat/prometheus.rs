@@ -132,10 +132,10 @@ fn series_with_the_names_of_etcd_exist_in_etcd() {
         ask(cluster.etcd_address(0), &format!("POST /v3/{path}"), "", b"{}");
     }
     let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
-    // With HTTP/1.0, no chunk header interrupts a line.
+    // Use HTTP/1.0 to avoid chunked encoding, which could split a line.
     let [ours, theirs] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
         .map(|address| exchange(address, b"GET /metrics HTTP/1.0\r\n\r\n"));
-    // The buckets differ, and etcd measures the duration of calls only on request.
+    // Skip what is not comparable: the buckets differ, and etcd's call durations are opt-in.
     let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
     let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
     let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();

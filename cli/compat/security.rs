@@ -1,4 +1,4 @@
-//! Follows `docs/security.md` as an operator does, with each member on a machine of its own.
+//! Runs the instructions in `docs/security.md`, with each member in its own network namespace.
 
 use crate::{
     fixture::{
@@ -24,10 +24,10 @@ use tempfile::TempDir;
 
 const PAGE: &str = include_str!("../../docs/security.md");
 const ENDPOINTS: [&str; 3] = ["10.0.0.1:7200", "10.0.0.2:7200", "10.0.0.3:7200"];
-/// Every value and every password has this text.
+/// Marker in every value and password, which the packet capture is searched for.
 const SECRET: &str = "the-crown-jewels";
 
-/// The first `COUNT` blocks of one language.
+/// The first `COUNT` fenced code blocks of a Markdown page that are tagged with `language`.
 fn blocks<const COUNT: usize>(page: &str, language: &str) -> [String; COUNT] {
     let fence = format!("```{language}\n");
     let mut all = page.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
@@ -38,7 +38,7 @@ fn blocks<const COUNT: usize>(page: &str, language: &str) -> [String; COUNT] {
 struct Site {
     members: Vec<Process>,
     network: Network,
-    /// The operator's directory. That of each member is in it.
+    /// The operator's working directory, with one subdirectory per member.
     directory: TempDir,
 }
 
@@ -67,7 +67,7 @@ impl Site {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Gives each member only `files`, in which `{id}` stands for its id, and starts it.
+    /// Copies only `files` into each member's directory, and starts the member. `{id}` expands to the member's id.
     fn start_members(&mut self, files: &str) {
         for id in 0..3 {
             self.run(&format!("mkdir m{id}; cp -r --parents {} m{id}", files.replace("{id}", &id.to_string())));
@@ -79,7 +79,7 @@ impl Site {
         }
     }
 
-    /// Whether a packet between members, and one of a client, has had the [`SECRET`].
+    /// Whether [`SECRET`] appears in the captured traffic, as `[peer traffic, client traffic]`.
     fn is_secret_seen(&mut self) -> [bool; 2] {
         let packets = self.network.packets();
         let routes: BTreeSet<_> = packets.iter().map(|packet| (packet.from, packet.to)).collect();
@@ -149,7 +149,7 @@ fn six_commands_protect_a_cluster_and_all_clients_work_there() {
     assert_eq!(site.is_secret_seen(), [false; 2]);
 }
 
-/// This also shows that the capture finds a secret if there is one.
+/// Also the positive control for the packet capture, which must find a secret sent in plaintext.
 #[test]
 fn a_trusted_network_carries_passwords_if_both_sides_say_so() {
     let mut site = Site::new();

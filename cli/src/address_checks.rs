@@ -137,7 +137,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),
-                // A client cannot complete a handshake at a peer port.
+                // A TLS failure is expected at a peer port, which accepts no clients.
                 None if error.starts_with(TLS_FAILED) && port != Port::Peer => Err(error),
                 _ => Ok(()),
             }

@@ -1,7 +1,7 @@
-//! TLS for the connections that `ios` makes as a client: its options, and the certificates that they name.
+//! Client-side TLS for `ios`: the command-line options, and the certificates loaded from them.
 //!
-//! A process has one set of certificates, and uses it for every connection to a client address. So [`start`] stores
-//! it once, and no command can lose it on the way to another member.
+//! [`start`] stores the certificates globally, so that every client connection of the process uses them, including
+//! connections after a redirect.
 
 use crate::exit::{CommandError, Exit};
 use clap::Args;
@@ -12,7 +12,7 @@ use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
 
 const SCHEME: &str = "https://";
 
-/// What to do if a client and a member do not agree on TLS.
+/// The hint for a TLS failure between client and member.
 pub const ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
     --cert-key; for a member without TLS, leave them out. Their variables are IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
 
@@ -32,14 +32,14 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// The environment variables that stand for these options. That of a missing option is empty.
+    /// These options as environment variables. An unset option has an empty value.
     pub fn variables(&self) -> [(&'static str, OsString); 3] {
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
         [("IOS_CACERT", &self.cacert), ("IOS_CERT", &self.cert), ("IOS_CERT_KEY", &self.cert_key)]
             .map(|(name, path)| (name, path.as_ref().map(absolute).unwrap_or_default().into()))
     }
 
-    /// Removes `https://` from `endpoints`. Fails if one has it, and there is no CA to verify the member with.
+    /// Strips `https://` from `endpoints`. Fails if an endpoint uses that scheme but no CA is configured.
     pub fn strip_schemes<'e>(&self, endpoints: impl Iterator<Item = &'e mut String>) -> Result<(), CommandError> {
         for endpoint in endpoints.filter(|endpoint| endpoint.starts_with(SCHEME)) {
             if self.cacert.is_none() {
@@ -77,7 +77,7 @@ pub fn tls() -> Option<Tls> {
     TLS.get().cloned()
 }
 
-/// The member at this client address, reached with the certificates of this process.
+/// A target for this client address, with the TLS settings of this process.
 pub fn at(address: impl Into<Address>) -> Target {
     Target { address: address.into(), tls: tls() }
 }

@@ -87,18 +87,18 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
-/// Whether the error of a connection shows the wrong kind of port, or a problem with TLS. Retries help with neither.
+/// Whether a connection error cannot be fixed by retrying: the wrong kind of port, or a TLS problem.
 pub fn is_permanent(error: &str) -> bool {
     error.starts_with(WRONG_PORT) || tls_advice(error).is_some()
 }
 
-/// What to do if `error` tells of a failure of TLS, or of a password that needs TLS.
+/// A hint for the user, if `error` is a TLS failure or a refusal to send a password in plaintext.
 pub fn tls_advice(error: &str) -> Option<&'static str> {
     let all = [(TLS_FAILED, client_tls::ADVICE), (PASSWORD_NEEDS_TLS, login::PLAINTEXT_ADVICE)];
     all.into_iter().find_map(|(cause, advice)| error.contains(cause).then_some(advice))
 }
 
-/// What to do if `error` comes from a member that may well run, but does not serve this client.
+/// A hint for the user, if `error` is a TLS or authorization failure, and so the member may be running.
 pub fn access_advice(error: &str) -> Option<&'static str> {
     tls_advice(error).or(login::is_denial(error).then_some(login::DENIAL_ADVICE))
 }
@@ -209,7 +209,7 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
             }
-            // The check is made only once, so it must leave a busy member the time for a handshake.
+            // The check runs only once, so allow enough time for a busy member to complete a handshake.
             let probe_timeout = Span(self.timeout.0 / 4).clamp(PROBE_TIMEOUT, Span::secs(3));
             if self.client.connection_errors().any(|(_, error)| is_permanent(error))
                 && !std::mem::replace(&mut self.are_ports_checked, true)

@@ -203,8 +203,8 @@ fn run_cluster(
     supervise(members, stop)
 }
 
-/// Makes new certificates for the members in `config`, with the authorities of an earlier run if there are any. Returns
-/// the files for a client.
+/// Issues certificates for the members in `config`, reusing the CAs of an earlier run if present. Returns the paths of
+/// the client's files.
 fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
     let directory = config.with_file_name(certificates::DIRECTORY);
     let authority = if directory.exists() { Authority::open(&directory) } else { Authority::create(&directory) }?;
@@ -404,7 +404,7 @@ fn etcd_endpoints(cluster: &DevCluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
-/// Whether a member runs, but shows its status only to a user.
+/// Whether a member is running, but denies the status request for lack of credentials.
 fn needs_a_user(member: &MemberProcess) -> bool {
     let target = Target { address: member.client.into(), tls: member.tls.clone() };
     ask_status(target, Span::millis(500)).is_err_and(|error| is_denial(&error.to_string()))

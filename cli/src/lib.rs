@@ -135,13 +135,13 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
 }
 
-/// Applies the options of TLS.
+/// Applies the TLS options.
 fn start_tls(global: &mut Global, command: &mut Option<Command>) -> Result<(), CommandError> {
     let join = match command {
         Some(Command::Serve(serve)) => serve.join.as_mut(),
         // The temporary cluster of a benchmark has no TLS.
         Some(Command::Bench(_)) if bench::local::is_needed(global) => return Ok(()),
-        // These connect to no cluster, so variables that name missing files must not stop them.
+        // These commands connect to no cluster, so they must work even if the TLS variables point to missing files.
         Some(Command::Dev(_) | Command::Init(_) | Command::Config(_) | Command::Internal(_)) => return Ok(()),
         Some(Command::Tls(_) | Command::Completion { .. } | Command::Version) => return Ok(()),
         _ => None,

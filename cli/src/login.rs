@@ -1,4 +1,4 @@
-//! The user as whom `ios` logs in, and the input of passwords.
+//! Login options of `ios`, and password prompts.
 
 use crate::exit::{CommandError, Exit};
 use clap::Args;
@@ -10,15 +10,15 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
-/// What to do if a password would travel without TLS.
+/// The hint for a password that would be sent in plaintext.
 pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
 
-/// What to do if a member refuses its status or its report.
+/// The hint for a denied status or report request.
 pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator to replace a disk: \
     by IOS_USER and IOS_PASSWORD, or by a certificate in IOS_CERT and IOS_CERT_KEY";
 
-/// Whether `error` tells that a member has refused the user, or the lack of one.
+/// Whether `error` reports an authentication or authorization failure.
 pub fn is_denial(error: &str) -> bool {
     [Denial::NoUser, Denial::Credentials, Denial::Forbidden].iter().any(|denial| error.contains(&denial.to_string()))
 }
@@ -36,7 +36,7 @@ pub struct LoginOptions {
     plaintext_password: bool,
 }
 
-/// Either option may hold a password.
+/// Omits all fields, because both `user` and `password` may contain a password.
 impl fmt::Debug for LoginOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LoginOptions").finish_non_exhaustive()
@@ -44,7 +44,7 @@ impl fmt::Debug for LoginOptions {
 }
 
 impl LoginOptions {
-    /// Makes all later connections of this process log in.
+    /// Sets the credentials for all later connections of this process.
     pub fn apply(&self) -> Result<(), CommandError> {
         let Some(text) = self.user.as_deref() else { return Ok(()) };
         let (user, password) = match (text.split_once(':'), &self.password) {
@@ -79,7 +79,7 @@ fn usage(why: &str) -> CommandError {
     CommandError::new(Exit::Usage, why)
 }
 
-/// Reads a line of standard input. A terminal shows `prompt`, and not the line.
+/// Reads a line from standard input. On a terminal, shows `prompt` and disables echo.
 fn read_line(prompt: &str) -> Result<String, CommandError> {
     let (stdin, mut line) = (io::stdin(), String::new());
     let mut read = || -> io::Result<usize> {

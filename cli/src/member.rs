@@ -238,7 +238,7 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
     let deadline = clock.now() + timeout;
     loop {
         match Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster()) {
-            // An attempt has one second, and a busy member may need more to verify a password. It remembers the result.
+            // Retry: a busy member may not verify the password within one attempt (1 s), but caches the result.
             Err(ChangeError::Unreachable(why)) if why.ends_with("timed out") && clock.now() < deadline => {}
             Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, why)),
             result => return Ok(result?),

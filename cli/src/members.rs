@@ -165,13 +165,13 @@ impl PolledMember {
         self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
     }
 
-    /// Whether the endpoint answers, but asking again cannot help.
+    /// Whether the endpoint is reachable, but fails in a way that retries cannot fix.
     pub fn has_permanent_error(&self) -> bool {
         self.answer.as_ref().is_err_and(|error| is_permanent(error))
     }
 
-    /// The endpoint, the error and its remedy, if something answers there, but does not serve this client. Such a
-    /// member must not be taken for a stopped one.
+    /// An error message with a hint, if the endpoint is reachable but denies this client access. Such a member must not
+    /// be reported as stopped.
     pub fn access_error(&self) -> Option<String> {
         let error = self.answer.as_ref().err()?;
         Some(format!("{}: {error}; {}", self.endpoint, access_advice(error)?))

@@ -1,8 +1,8 @@
-//! `ios doctor --security`: checks a running cluster against the points of the CIS Kubernetes Benchmark for etcd.
+//! `ios doctor --security`: checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
 //!
-//! Ports are tested by connecting to them as a stranger would, because a member may run with other settings than the
-//! file has. Files are checked for the members on this machine. Authentication is no point of the benchmark, but
-//! without it every client may do everything.
+//! Ports are probed as an unauthenticated client, because a running member's settings may differ from the file. Files
+//! are checked only for members on this machine. Authentication is checked too, although the benchmark has no control
+//! for it.
 
 use crate::{
     config::{ClusterFile, MemberConfig},
@@ -30,7 +30,7 @@ enum Verdict {
     Pass,
     /// The problem and its remedy.
     Fail(String),
-    /// Why the check could not be made. That is no pass either.
+    /// Why the check could not be run. This does not count as a pass.
     Unknown(String),
 }
 
@@ -49,7 +49,7 @@ impl Verdict {
     }
 }
 
-/// The number of a point in the benchmark, what it demands, and the result.
+/// The id of a CIS control, its requirement, and the result.
 type Check = (&'static str, &'static str, Verdict);
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -116,14 +116,14 @@ fn port_checks(member: &MemberConfig, anonymous: Option<&Tls>) -> [Check; 3] {
     ]
 }
 
-/// Passes if the port refuses a request because it lacks TLS or, with `tls`, a certificate.
+/// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
 fn probe(address: &str, tls: Option<&Tls>, remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
     let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
     let refusal = if tls.is_some() { "it requires a certificate" } else { "it speaks only TLS" };
     match error.map(|error| io::Error::from(error).to_string()) {
         Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
-        // A peer port that reads the request says that it is the wrong port.
+        // A wrong-port error fails the check: it shows that a peer port has read the request.
         Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
         _ => Verdict::Fail(format!("{address} answers {remedy}")),
     }

@@ -108,7 +108,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
-        // A leader elsewhere would not trust the client, so this member must not redirect it.
+        // Forward instead of redirecting, because only this member treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
     let server = Server::start(config, empty_store(&file));
@@ -194,7 +194,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     error
 }
 
-/// Lines to append to the error about a port that is open to other machines without TLS.
+/// Advice appended to the error about a plaintext port on a non-loopback address.
 fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
     let waiver = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
     if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {

@@ -200,7 +200,7 @@ fn allow(text: &str) -> Result<Allow, &'static str> {
     ALLOWS.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
 }
 
-/// The key and the end of a permission for a prefix.
+/// The `key` and `end` of a permission that covers `prefix`.
 fn bounds_of_prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     match Keys::with_prefix(prefix, b"", &mut Vec::new()) {
         Keys::Between(key, end) => (key.to_vec(), end.to_vec()),
@@ -240,7 +240,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     Ok(Exit::Ok)
 }
 
-/// Whether authentication is on. A refusal of this client shows that too.
+/// Whether authentication is enabled. A denial implies that it is.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
     let mut session = Session { global, connection: Connection::open(global)? };
     session.is_enabled().or_else(|error| if is_denial(&error.message) { Ok(true) } else { Err(error) })
@@ -377,7 +377,7 @@ impl Session<'_> {
         self.change(AuthRequest::SetLimits { subject, name, limits })
     }
 
-    /// One line in the words of `ios user limit`, or none if there is no limit.
+    /// The limits in the syntax of `ios user limit`. Prints no line if no limit is set.
     fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
         let AuthReply::Limits(limits) = self.ask(AuthRequest::ShowLimits { subject, name })? else {
             return Err(unexpected());
@@ -405,7 +405,7 @@ impl Session<'_> {
             Err(error) if error.message.contains(NEEDS_UPGRADE) => {
                 cluster::edit(self.global, &Edit { level: USERS_LEVEL, ..Edit::default() }, false)?;
                 notice(format_args!("the cluster has level {USERS_LEVEL} now, which users need"));
-                // After this read, the state of the member that answers has the new level.
+                // Read barrier: wait until the answering member has applied the new level.
                 self.ask(AuthRequest::Status).and_then(|_| self.ask(request))
             }
             result => result,
@@ -430,7 +430,7 @@ fn unexpected() -> CommandError {
     CommandError::new(Exit::Error, "the answer does not match the request")
 }
 
-/// A permission in the words of `ios role grant`, and as JSON.
+/// A permission in the syntax of `ios role grant`, and as JSON.
 fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
     let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("all are listed").0;
     let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());

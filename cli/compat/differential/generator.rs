@@ -183,7 +183,8 @@ impl Generator {
         TxnRequest { compare, success: branch(self), failure: branch(self) }
     }
 
-    /// A transaction with one compare or one operation, in any branch at any depth. That part decides its verdict.
+    /// A transaction with one compare or one operation, in any branch at any depth. That part alone decides
+    /// authorization.
     pub fn transaction_with_one_part(&mut self) -> TxnRequest {
         let request = match self.below(6) {
             0 => return TxnRequest { compare: vec![self.compare()], ..Default::default() },
@@ -197,7 +198,7 @@ impl Generator {
         transaction
     }
 
-    /// Its end has any spelling, and may be before its key.
+    /// A random permission. Its `range_end` may use any notation, and may sort before its key.
     pub fn permission(&mut self) -> Permission {
         let key = if self.one_in(4) { self.pick(&KEYS[..3]).into() } else { self.key() };
         Permission { perm_type: self.pick(&[0, 1, 2, 2]), key, range_end: self.range_end() }

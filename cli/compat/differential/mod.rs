@@ -92,7 +92,7 @@ fn all_keys() -> RangeRequest {
 }
 
 impl Comparison {
-    /// Starts both servers. They end when the second value is dropped.
+    /// Starts both servers. They stop when the second tuple element is dropped.
     fn start(seed: u64) -> (Self, (Etcd, Cluster)) {
         require_etcd_3_5();
         let cluster = Cluster::start(1, "");

@@ -1,7 +1,7 @@
-//! The same comparison with authentication: users make the requests, and their roles change at random.
+//! Differential tests with authentication: users make the requests, and their roles change at random.
 //!
-//! If only one server denies a request, the test must know the reason. Then `root` repeats the request there, so that
-//! the states stay equal, and all later answers can be compared too.
+//! If only one server denies a request, that must be a known difference. `root` then repeats the request on that
+//! server, so that the states stay equal, and all later answers can be compared too.
 
 use super::{
     Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_listed, corners::watch_all, env_number, generator::operation,
@@ -78,7 +78,7 @@ fn has_empty_interval(method: &str, request: &impl Message) -> bool {
         _ => false,
     };
     match method {
-        // Both messages have their keys in the same fields.
+        // Both messages use the same field numbers for `key` and `range_end`.
         RANGE | DELETE => {
             let pb::RangeRequest { key, range_end, .. } = decode(request);
             is_empty(&key, &range_end)

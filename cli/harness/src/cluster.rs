@@ -49,7 +49,7 @@ impl LocalCluster {
         self.get_mut(id)
     }
 
-    /// Sets the certificates with which all members are asked for their status.
+    /// Sets the client certificates for status requests to all members.
     pub fn set_tls(&mut self, tls: Option<&Tls>) {
         self.members.iter_mut().for_each(|member| member.tls = tls.cloned());
     }

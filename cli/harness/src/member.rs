@@ -20,7 +20,7 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// These variables set the addresses of a single member. If several members inherited them, the members' addresses
 /// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
-/// These variables hold the certificates and the user for another cluster, if any.
+/// Members do not inherit these variables, which may hold credentials for another cluster.
 const CLIENT_VARIABLES: [&str; 5] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY", "IOS_USER", "IOS_PASSWORD"];
 
 /// The process of one member. Dropping this value kills the process. Changes to the path fields apply from the

@@ -6,8 +6,8 @@
 //! n0/ ...      member.crt, member.key, peer.crt, peer.key. Only that member needs it
 //! users/       NAME.crt, NAME.key
 //! ```
-//! No certificate serves two purposes. A member's certificate for clients is only good for a server, and that for
-//! peers comes from the other authority. So a removed member is not a client, and a client is not a member.
+//! No certificate serves two purposes. `member.crt` is valid only for server authentication, and `peer.crt` comes from
+//! a separate CA. So a removed member cannot act as a client, and a client cannot act as a member.
 
 use crate::{
     config::MemberConfig,
@@ -29,16 +29,16 @@ use std::{
     time::Duration,
 };
 
-/// The names of the authorities: one for clients and the ports that they use, one for the links between members.
+/// The names of the two CAs: one for clients and client ports, and one for peer links.
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
-/// Each has a line `SERIAL AUTHORITY NAME` for each certificate.
+/// Both files have one line `SERIAL AUTHORITY NAME` per certificate.
 const ISSUED: &str = "authority/issued";
 const REVOKED: &str = "authority/revoked";
-/// The lifetime of an authority, and so the longest that makes sense for a certificate.
+/// The lifetime of a CA, which is also the maximum lifetime of a certificate.
 pub const DAYS_MAX: u32 = 3650;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A certificate is valid from this long before it is made, for machines whose clock is behind.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const BACKDATING: Duration = Duration::from_secs(3600);
 
 /// The table `[tls]` for the files in `directory`.
@@ -59,12 +59,12 @@ pub fn tls_table(directory: &Path) -> String {
 
 pub struct Authority {
     directory: PathBuf,
-    /// The lock on the directory, so that two commands do not lose each other's entries in the lists.
+    /// Locks the directory, so that concurrent commands do not overwrite each other's updates to the lists.
     _lock: File,
 }
 
 impl Authority {
-    /// Makes new authorities in `directory`, which must not exist yet.
+    /// Creates both CAs in `directory`, which must not exist yet.
     pub fn create(directory: &Path) -> Result<Self, CommandError> {
         if directory.exists() {
             let why = format!(
@@ -99,7 +99,7 @@ impl Authority {
         Ok(Self { directory: directory.to_owned(), _lock: lock })
     }
 
-    /// Makes both certificates of a member. That for clients also covers `more_hosts` and the member's own machine.
+    /// Issues a member's server and peer certificates. The server certificate also covers `more_hosts` and localhost.
     pub fn issue_member(&self, member: &MemberConfig, more_hosts: &[String], days: u32) -> Result<(), CommandError> {
         let name = member.id.to_string();
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
@@ -110,7 +110,7 @@ impl Authority {
         self.issue(&format!("{name}/peer"), PEER_CA, for_peers, &name)
     }
 
-    /// Makes the certificate of a client. Returns the paths of the CA's certificate, the new one, and its key.
+    /// Issues a client certificate. Returns the paths of the CA certificate, the client certificate and its key.
     pub fn issue_user(&self, user: &str, days: u32) -> Result<[PathBuf; 3], CommandError> {
         let stem = format!("users/{user}");
         self.issue(&stem, CLIENT_CA, params(user, BTreeSet::new(), &[ClientAuth], days)?, user)?;
@@ -118,7 +118,7 @@ impl Authority {
             .map(|it| self.directory.join(it)))
     }
 
-    /// Writes `STEM.crt` and `STEM.key`. The list of issued certificates comes first, so that each can be revoked.
+    /// Writes `STEM.crt` and `STEM.key`. Records the serial first, so that every certificate on disk can be revoked.
     fn issue(&self, stem: &str, ca: &str, mut params: CertificateParams, name: &str) -> Result<(), CommandError> {
         let serial = random().map_err(|error| CommandError::system("generate a random number", error))? >> 1;
         params.serial_number = Some(serial_number(serial));
@@ -129,7 +129,7 @@ impl Authority {
         self.write(&format!("{stem}.crt"), &certificate.pem())
     }
 
-    /// Revokes all certificates that were issued for a user or a member so far. Returns their number.
+    /// Revokes all certificates that were issued for a user or a member so far. Returns how many.
     pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
         let (issued, revoked) = (self.read(ISSUED)?, self.read(REVOKED)?);
         let own: Vec<&str> = issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
@@ -185,7 +185,7 @@ impl Authority {
         fs::read_to_string(&path).map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
     }
 
-    /// Replaces a file in one step, because a member may be reading it. Only the owner can read a key.
+    /// Replaces a file atomically, because a member may be reading it. Key files are readable only by their owner.
     fn write(&self, name: &str, text: &str) -> Result<(), CommandError> {
         let (path, new) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
@@ -204,7 +204,7 @@ fn failed(error: rcgen::Error) -> CommandError {
     CommandError::system("make a certificate", error)
 }
 
-/// A key on the curve P-256. A handshake with one on P-384 takes many times as long.
+/// Generates a P-256 key. Handshakes with P-384 are many times slower.
 fn new_key() -> Result<KeyPair, CommandError> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
@@ -223,8 +223,8 @@ fn named(name: &str, days: u32) -> CertificateParams {
     params
 }
 
-/// The name of an authority derives from its key. So the key is enough to issue with, and an old and a new authority
-/// can be told apart in one file.
+/// A CA's name is derived from its key. So the key alone suffices to issue certificates, and an old and a new CA in the
+/// same file have different names.
 fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
     let suffix: String = key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
     let mut params = named(&format!("Ios {ca} {suffix}"), DAYS_MAX);

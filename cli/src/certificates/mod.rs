@@ -1,4 +1,4 @@
-//! `ios tls`: makes, renews and revokes the certificates of a cluster that has no other source for them.
+//! `ios tls`: issues, renews and revokes certificates for clusters without an existing PKI.
 
 mod authority;
 
@@ -144,7 +144,7 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     Ok(Exit::Ok)
 }
 
-/// The shell command that makes `ios` use a client's files: the CA's certificate, its own, and its key.
+/// The shell command that exports the paths of the CA certificate, the client certificate and its key for `ios`.
 pub fn export_command(files: &[PathBuf; 3]) -> String {
     let text = |path: &PathBuf| quoted(&std::path::absolute(path).unwrap_or(path.clone()).display().to_string());
     let [ca, certificate, key] = files.each_ref().map(text);

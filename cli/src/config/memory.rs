@@ -16,7 +16,8 @@ impl ClusterFile {
         self.memory.unwrap_or_else(|| (memory_limit() / 2).max(MEMORY_MIN))
     }
 
-    /// The bytes that state and history may count together. The allocator rounds each value up, by up to a third.
+    /// The budget for state and history together. Leaves headroom for the allocator, which rounds sizes up by up to a
+    /// third.
     fn store_bytes(&self) -> u64 {
         (self.memory_budget() - PROGRAM_BYTES) / 3 * 2
     }

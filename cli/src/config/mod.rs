@@ -47,7 +47,7 @@ pub struct ClusterFile {
     pub limits: ClientLimits,
     /// The memory budget in bytes. `None` means half of the memory limit.
     pub memory: Option<u64>,
-    /// This and the next field replace those of `limits`. `None` means a share of the budget.
+    /// This and `clients_memory` override the values in `limits`. `None` derives the value from the memory budget.
     pub clients_max: Option<usize>,
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.

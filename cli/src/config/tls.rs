@@ -1,10 +1,10 @@
-//! The table `[tls]`: the rules between its keys, and the paths of each member's files.
+//! The `[tls]` table: validates combinations of keys, and resolves each member's file paths.
 
 use iosdb_core::NodeId;
 use iosdb_net::tls::{PeerRules, TlsMode, TlsSettings};
 use std::path::{Path, PathBuf};
 
-/// In a path, this stands for the id of the member, so that all members can have the same `ios.toml`.
+/// Expands to the member's id in paths, so that all members can share one `ios.toml`.
 const ID_PLACEHOLDER: &str = "{id}";
 
 /// The keys of `[tls]`. The table of settings describes them.
@@ -22,12 +22,12 @@ pub struct TlsTable {
     pub admitted: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
     pub insecure: bool,
-    /// The directory of the configuration file, where relative paths begin.
+    /// The directory of the configuration file. Relative paths are resolved against it.
     pub directory: PathBuf,
 }
 
 impl TlsTable {
-    /// Refuses a key that has no effect without another. The error has that key, and a message.
+    /// Rejects a key that depends on another key which is not set. The error holds the offending key and a message.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let certificate = ("certificate", self.certificate.is_some());
         let key = ("key", self.key.is_some());
@@ -59,7 +59,7 @@ impl TlsTable {
         Some(self.directory.join(text.replace(ID_PLACEHOLDER, &id.0.to_string())))
     }
 
-    /// The settings of the addresses at which member `id` serves clients. `None` means no TLS.
+    /// The TLS settings for the client ports of member `id`. `None` means no TLS.
     pub fn for_clients(&self, id: NodeId) -> Option<TlsSettings> {
         Some(TlsSettings {
             mode: self.clients.unwrap_or_default(),
@@ -73,7 +73,7 @@ impl TlsTable {
         })
     }
 
-    /// The settings of the links between member `id` and the others. `None` means no TLS.
+    /// The TLS settings for the peer links of member `id`. `None` means no TLS.
     pub fn for_peers(&self, id: NodeId) -> Option<TlsSettings> {
         let names = self.peer_names.clone().unwrap_or_default();
         Some(TlsSettings {

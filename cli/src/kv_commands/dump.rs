@@ -330,7 +330,8 @@ pub fn import(
         longest = longest.max(key.len()).max(value.len());
     }
     if longest > VALUE_LIMIT_MIN {
-        // Only the member knows its `max_request_bytes`. That limits keys too, so a read tests it without any effect.
+        // Probe the member's `max_request_bytes` before writing anything. The limit also applies to keys, so a read
+        // suffices.
         connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
     }
     let total = reader.keys;

@@ -53,12 +53,12 @@ use std::{
 
 /// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
-/// Changes from several revisions are batched into one write, up to this many bytes. So are the keys of a copy.
-/// Every member accepts such a request, whatever its `max_request_bytes`.
+/// Maximum bytes per write when batching changes or the keys of the initial copy. Every member accepts this size,
+/// whatever its `max_request_bytes`.
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
 const OPERATION_OVERHEAD_BYTES: usize = 32;
-/// A part of the error for a key, a value or a request that exceeds the member's `max_request_bytes`.
+/// Substring that identifies the error for exceeding a member's `max_request_bytes`.
 const TOO_LARGE_TEXT: &str = "bytes are over the limit of";
 /// The maximum number of leases in one refresh request.
 const REFRESH_BATCH_LEASES: usize = 10_000;

@@ -42,7 +42,7 @@ const POLL_INTERVAL: Span = Span::millis(500);
 const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add its id and host to \
     the file that `admitted` in [tls] names, at every member";
 
-/// With `replace = "auto"`, refuses `--init` and the lack of certificates, whether or not the directory is empty now.
+/// With `replace = "auto"`, fails on `--init` or on missing certificates, whether or not the directory is empty now.
 pub fn check_options(
     global: &Global,
     serve: &Serve,
@@ -71,8 +71,8 @@ pub fn check_options(
 }
 
 /// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
-/// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`.
-/// `explain` makes the error for a port that cannot listen meanwhile.
+/// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`. `explain` builds
+/// the error if a port cannot be opened during the wait.
 pub fn await_cluster(
     global: &Global,
     config: &ServerConfig,
@@ -138,7 +138,7 @@ impl NewDisk {
             Replace::Manual => VoteCondition::Operator,
         };
         let member = file.member(id).expect("checked by the caller");
-        // A certificate is valid for the advertised address, but not for one such as 0.0.0.0.
+        // With TLS, use the advertised address: the certificate does not cover a listen address such as 0.0.0.0.
         let address = if tls().is_some() { &member.client } else { member.client_listen_address() }.clone();
         Directory::is_joining(data).then(|| Self {
             global: global.clone(),

@@ -1,4 +1,4 @@
-//! The metrics with the names of etcd follow what happens in a real cluster.
+//! Tests that the etcd-compatible metrics reflect activity in a real cluster.
 
 use crate::{
     fixture::{
@@ -45,7 +45,7 @@ fn calls_are_counted_by_method_and_code() {
     assert_eq!(value("grpc_server_handling_seconds_count", put), 3.0);
     assert!(value("grpc_server_handling_seconds_sum", put) > 0.0);
     assert_eq!(value("etcd_server_proposals_failed_total", ""), 0.0);
-    // A key and a value of one byte each have a tag and a length.
+    // Each one-byte key or value takes 3 bytes with its protobuf tag and length.
     assert_eq!(value("etcd_network_client_grpc_received_bytes_total", ""), 12.0);
     assert!(value("etcd_network_client_grpc_sent_bytes_total", "") > 0.0);
 
@@ -80,7 +80,7 @@ fn writes_move_the_metrics_of_log_disk_and_size() {
 
 #[test]
 fn the_loss_of_members_moves_the_metrics_of_leaders_and_peers() {
-    // Even on a busy machine, the last write must reach the leader before that steps down.
+    // A long election timeout, so that the last write reaches the leader before it steps down, even on a busy machine.
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = '2s'");
     let old = cluster.leader();
     let others = [(old + 1) % 3, (old + 2) % 3];

@@ -26,7 +26,7 @@ pub fn parse_sample(line: &str) -> (&str, &str, f64) {
     for label in labels.split(',') {
         let (label_name, text) = label.split_once('=').unwrap_or_else(|| panic!("malformed label: {line}"));
         let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).expect("a quoted value");
-        // etcd names two labels `To` and `From`.
+        // Lowercase first, because etcd's labels `To` and `From` are capitalized.
         assert!(is_valid_name(&label_name.to_ascii_lowercase()) && !text.contains(['"', '\\']), "{line}");
     }
     (name, labels, value)
@@ -74,7 +74,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     assert_eq!(code, 200);
     let before = parse_metrics(&page);
     for (name, (kind, samples)) in &before {
-        // Series with the names of etcd may need a peer or a gRPC call. `manual_lists_all_metrics` checks them.
+        // etcd-compatible series may need a peer or a gRPC call. `manual_lists_all_metrics` checks them.
         let is_of_etcd = name.starts_with("etcd_") || name.starts_with("grpc_");
         assert!(!samples.is_empty() || kind == "counter" || is_of_etcd, "{name} has no samples");
     }

@@ -1,4 +1,4 @@
-//! Much data, and little memory: the budget, the log on disk, long replies, and the limits of requests.
+//! Tests with large data and little memory: the memory budget, log eviction, long replies and request limits.
 
 use crate::fixture::{
     Cluster, eventually,

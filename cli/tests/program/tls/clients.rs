@@ -1,4 +1,4 @@
-//! TLS at the addresses for clients: who is served, for how long, and what the others are told.
+//! TLS on client ports: which clients are accepted, when they are disconnected, and which errors they see.
 
 use super::{
     Protocol, assert_ends, frame, is_served_in_plain, mint, relay, run, secure, served, served_on, start_secure,
@@ -59,12 +59,12 @@ fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
         let open = |files| served(&cluster, cluster.client_address(0), &native(), Some(files));
         let [brief, billing, mut root] = ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
         assert_ends(brief, "an expired certificate");
-        // The list arrives as in a volume of Kubernetes: a symbolic link is swapped.
+        // Update the revocation list as Kubernetes updates a volume: by swapping a symbolic link.
         run(&cluster, "cd tls; mv trust old; ln -s old trust; cp -r old new; mkdir next; ln -s ../authority next/");
         run(&cluster, "cd tls; ln -s ../new next/trust; ios tls revoke billing --dir next; ln -s new t; mv -T t trust");
         assert_ends(billing, "a revoked certificate");
         assert!(open("users/billing").is_none());
-        // The response to the first request is still partly unread, and has the length of the second.
+        // Drain the first response, of which one byte was read before. The second response has the same length.
         let first = root.read(&mut [0; 4096]).unwrap();
         root.write_all(&native().1).and_then(|()| root.read_exact(&mut vec![0; first + 1])).unwrap();
     }

@@ -1,4 +1,4 @@
-//! TLS between members: who may be a member, join as one, and stay one.
+//! TLS between members: authentication, admission and removal of peers.
 
 use super::{Protocol, assert_ends, frame, is_served_in_plain, mint, peer, run, secure, served, start_secure};
 use crate::fixture::{
@@ -51,7 +51,7 @@ fn only_a_good_certificate_for_the_host_of_a_member_makes_a_link() {
 fn a_member_refuses_the_wrong_host_at_the_address_that_it_dials() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
-    // n0 has the certificate of n1, and cannot connect to n1, so only the check of the dialing side counts.
+    // n0 has the certificate of n1, and cannot connect to n1, so only the dialer's check is tested.
     run(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
@@ -82,7 +82,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
         |cluster: &Cluster, id| served(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
     eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_refused(&cluster, id)));
 
-    // The file still lists n2, and a restart must not bring it back.
+    // The configuration file still lists n2, but a restart must not readmit n2.
     cluster.kill(0);
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);

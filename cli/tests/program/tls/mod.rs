@@ -55,8 +55,8 @@ fn run_as_root(cluster: &Cluster, script: &str) {
     run(cluster, &format!("export {variables}; ios() {{ echo marker | '{IOS}' \"$@\"; }}; {script}"));
 }
 
-/// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The authority `ca` there issues the certificate, for the
-/// host of member `id` and for any use. `change` modifies it first.
+/// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The certificate is issued by `ca` for the host of member
+/// `id`, with unrestricted usage. `change` can modify it before signing.
 fn mint(cluster: &Cluster, ca: &str, name: &str, id: usize, change: impl FnOnce(&mut CertificateParams)) {
     let directory = cluster.root.path().join("tls");
     let ca_key =
@@ -79,7 +79,7 @@ fn frame(message: &impl Framed) -> Vec<u8> {
     Encoder::default().encode(message).unwrap().concat()
 }
 
-/// A protocol's name in the handshake, and a first message to which a member responds.
+/// A protocol's ALPN name, and an opening message to which a member responds.
 struct Protocol(&'static str, Vec<u8>);
 
 /// The protocol between members, for a peer that claims this id.
@@ -117,7 +117,7 @@ fn served_on(cluster: &Cluster, socket: TcpStream, protocol: &Protocol, files: O
     answer.ok().map(|()| stream)
 }
 
-/// Like [`served`], without TLS. An alert is no response.
+/// Like [`served`], without TLS. A TLS alert does not count as a response.
 fn is_served_in_plain(address: SocketAddr, protocol: &Protocol) -> bool {
     let (mut socket, mut first) = (connect(address), [0]);
     socket.write_all(&protocol.1).and_then(|()| socket.read_exact(&mut first)).is_ok() && first != [0x15]

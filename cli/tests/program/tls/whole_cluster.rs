@@ -26,7 +26,7 @@ use std::{
 
 #[test]
 fn commands_and_rust_clients_keep_tls_on_their_way_from_a_follower_to_the_leader() {
-    // A transfer has only one election timeout.
+    // Slow elections, because a leadership transfer must finish within one election timeout.
     let mut cluster = start_secure(3, SLOW_ELECTIONS);
     let follower = format!("https://{}", cluster.client_address((cluster.leader() + 1) % 3));
     let store = Store::with_tls([&follower], TIMEOUT, ClientOptions::default(), cluster.tls()).unwrap();
@@ -71,8 +71,8 @@ fn dev_prints_the_variables_with_which_its_tls_works() {
     dev.stop();
 }
 
-/// Writes, reads and backs up a value while all advertised addresses lead through relays. Returns whether the relays
-/// for peers and those for clients have seen the value.
+/// Writes, reads and backs up a value while all advertised addresses lead through relays. Returns whether the value
+/// appeared in `[peer traffic, client traffic]`.
 fn is_value_seen(has_tls: bool) -> [bool; 2] {
     const VALUE: &str = "the-crown-jewels";
     let mut cluster = Cluster::prepare_with_config(3, |hosts| {
@@ -115,7 +115,8 @@ struct Load {
 
 impl Load {
     const CLIENTS: usize = 256;
-    /// The clients share these. One thread of a debug build makes all their handshakes, again after each restart.
+    /// Connections shared by all clients. Kept low, because one unoptimized thread redoes all handshakes after each
+    /// restart.
     const CONNECTIONS: usize = 32;
     const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -123,7 +124,7 @@ impl Load {
         let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (addresses, shared) = (cluster.client_addresses(), (done.clone(), stop.clone()));
         let thread = thread::spawn(move || {
-            // On a busy machine, this thread needs seconds for the handshakes. A client must not give up on them.
+            // A long attempt timeout, because the handshakes can take seconds on a busy machine.
             let client = ClientOptions { try_timeout: TIMEOUT.into(), ..ClientOptions::default() };
             let options = DriverOptions { sessions: Self::CLIENTS, connections: Self::CONNECTIONS, client };
             let (mut driver, (done, stop)) = (Driver::new(&addresses, options).unwrap().with_tls(tls), shared);
@@ -139,7 +140,7 @@ impl Load {
                     }
                 }
                 done.fetch_add(Self::CLIENTS as u64, Relaxed);
-                // Other tests need the processors too.
+                // Leave some CPU time for other tests.
                 thread::sleep(Duration::from_millis(30));
             }
         });
@@ -163,7 +164,7 @@ impl Load {
     }
 }
 
-/// The steps are those of `docs/security.md`.
+/// Follows the steps in `docs/security.md`.
 #[test]
 fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_authorities() {
     let mut cluster = Cluster::start(3, "");
@@ -220,7 +221,7 @@ fn doctor_finds_what_a_stranger_could_use() {
     cluster.kill(0);
     let mut failed_checks = |setup: &str| {
         cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
-        // Without `client_ca`, only the password shows who asks.
+        // Without `client_ca`, clients can authenticate only by password.
         cluster.ios(&["health", "--wait", "--user", "root:marker"]);
         let (checks, code) = ask(&cluster, &["doctor", "--security", "--user", "root:marker"]);
         cluster.kill(0);

@@ -1,4 +1,4 @@
-//! TLS and users together: who a client is, and what members and tools need once authentication is on.
+//! TLS and users together: how clients authenticate, and what members and tools need once authentication is on.
 
 use super::{ROOT_FILES, mint, run, run_as_root, secure, start_secure};
 use crate::fixture::{
@@ -52,7 +52,7 @@ fn the_user_is_that_of_the_password_or_else_that_of_the_certificate() {
     cluster.start_member(0);
     let mut put = cluster.command(&["put", "b", "2", "--user", "bob:marker", "--timeout", "15s"]);
     assert_success(&put.env_remove("IOS_CERT").env_remove("IOS_CERT_KEY").output().unwrap());
-    // Nobody verifies the certificate of root now.
+    // Client certificates are no longer verified, so root's certificate does not authenticate.
     assert_prints(&cluster, "get b", "has no user");
 }
 
@@ -70,7 +70,7 @@ fn the_certificate_of_a_member_is_not_that_of_a_user_with_its_name() {
     assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate("m0")), "OK");
 }
 
-/// Three members with authentication, the users `ops`, who is an operator, and `eve`, who has no role.
+/// Starts three members with authentication and two users: the operator `ops`, and `eve`, who has no role.
 fn start_protected(settings: &str) -> Cluster {
     let cluster = start_secure(3, settings);
     let users = "ios user add ops --role ios:operator --no-password; ios user add eve --no-password";
@@ -78,7 +78,7 @@ fn start_protected(settings: &str) -> Cluster {
     cluster
 }
 
-/// The shell command that makes a member ask the others as `user`.
+/// The shell command that makes a member authenticate as `user` in its requests to other members.
 fn as_user(cluster: &Cluster, user: &str) -> String {
     let stem = cluster.root.path().join("tls/users").join(user).display().to_string();
     format!("export IOS_CERT={stem}.crt IOS_CERT_KEY={stem}.key")

@@ -1,4 +1,4 @@
-//! Calls every method of every door without a user, with wrong credentials, and as a user without rights.
+//! Calls every method of every API unauthenticated, with wrong credentials, and as a user without rights.
 
 use super::{as_root, basic, protected, token};
 use crate::fixture::{connect, eventually, http::ask, pages};
@@ -245,7 +245,7 @@ fn sessions_have_owners_and_a_watch_ends_with_its_right() {
     }
     assert_eq!(refusal(root.ask(secret)), None);
 
-    // The session of the gateway stays that of the member, although eve's write is the first in it.
+    // The gateway's session still belongs to the member, although eve's write is the first to use it.
     as_root(&cluster, &["role", "add", "r"]);
     as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
     as_root(&cluster, &["user", "grant", "eve", "r"]);

@@ -20,7 +20,7 @@ use std::{
 
 fn with_input(command: &mut Command, input: &str) -> Output {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // The command need not read its input.
+    // Ignore a broken pipe: the command may exit without reading its input.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     child.wait_with_output().unwrap()
 }
@@ -31,13 +31,14 @@ fn command_of(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a command that must succeed. A new password is that of the user in the third argument.
+/// Runs a command as root, and asserts success. A password prompt gets `marker-NAME`, where NAME is the third argument.
 fn as_root(cluster: &Cluster, arguments: &[&str]) {
     let password = format!("marker-{}\n", arguments.get(2).unwrap_or(&""));
     assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
 }
 
-/// A cluster with authentication, and its leader. The user `eve` has no role. Several members have worker threads.
+/// A cluster with authentication, and its leader. The user `eve` has no role. Clusters of more than one member use
+/// worker threads.
 fn protected(members: u8) -> (Cluster, u8) {
     let cluster = Cluster::start(members, if members > 1 { "[node]\nthreads = 2" } else { "" });
     cluster.leader();
