@@ -58,7 +58,7 @@ kinds! {
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // its predecessor has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
-    // A driver handles a login, so no node sees one.
+    // `Login` is not a goal: the driver handles it, so it never reaches a node.
     Body {
         Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
     } never { Login };
@@ -80,7 +80,7 @@ kinds! {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
         AllowRewrites AllowLarge Alarm Auth
     };
-    // A token is renewed only after minutes.
+    // `RenewToken` is not a goal: a token is renewed only after minutes.
     AuthRequest<'_> {
         Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken

@@ -1,5 +1,5 @@
-//! The limits of the core, the client, the store and the gateway that simulated data reaches only after the generator
-//! has lowered them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
+//! Limits of the core, client, store and gateway that the generator lowers, so that small simulated workloads reach
+//! them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
 
 use std::ops::RangeInclusive;
 

@@ -196,7 +196,8 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// The administrator is a native client, so the last methods in the gateway's table, which manage users, are no goals.
+/// Excludes the user management methods at the end of the gateway's table: the simulated administrator is a native
+/// client, and never calls them.
 const CALLED_METHODS: usize = METHODS.len() - 14;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();

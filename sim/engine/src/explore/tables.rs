@@ -387,7 +387,7 @@ impl Message {
             | PeerMessage::HeartbeatAck { .. }
             | PeerMessage::Reject { .. } => false,
             PeerMessage::Heartbeat { commit_index, round, .. } => {
-                // Only the acknowledgement would use the number of the round.
+                // Normalize the round number, which only the acknowledgement would use.
                 *round = 1;
                 *commit_index > Index::ZERO
             }

@@ -1,7 +1,7 @@
 //! Procedures that overlap: a transfer of leadership, a change of the settings or the members, and a repair start
 //! within a few round trips of each other. Then a partition or a crash usually interrupts the procedures.
 //!
-//! Each procedure takes only a few round trips, so procedures at independent times hardly ever meet.
+//! Each procedure takes only a few round trips, so independently scheduled procedures would rarely overlap.
 
 use super::{changes, draw::Draw};
 use crate::scenario::{

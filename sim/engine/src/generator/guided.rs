@@ -111,7 +111,8 @@ mod tests {
             let campaign = |seed| {
                 let mut known = BTreeSet::new();
                 let mut base = swarm_or_overload(&mut Draw::new(seed), seed);
-                // These workloads would use up the campaign's events, and leave few runs to compare.
+                // Disable these workloads: they would use up the campaign's event budget, and leave few runs to
+                // compare.
                 (base.workload.etcd, base.workload.random_clients) = (Default::default(), 0);
                 campaign(&mut Draw::substream(seed, Substream::Guidance), &base, fresh_plan_percent, &mut known);
                 known.len()

@@ -13,13 +13,13 @@ use crate::{
 use iosdb_core::{Configuration, Limits, Options, Span};
 use iosdb_store::WorkLimits;
 
-/// The longest delay of a link on which one round trip for each entry or event still fits into the liveness phase.
+/// The maximum link delay at which one round trip per entry or event still fits into the liveness phase.
 const FAST_DELAY_MAX: Span = Span::millis(3);
 /// The widest window that can be retransmitted one proposal at a time within the liveness phase.
 const NARROW_WINDOW_MAX: u64 = 8;
 /// The most concurrent operations that can be served one at a time without starving a client.
 const FEW_OPERATIONS_MAX: u32 = 32;
-/// The most bytes that a gateway's inbox counts for the requests with which an etcd client resumes all its watches.
+/// An upper bound on the gateway inbox bytes that an etcd client needs to resume all its watches.
 const RESUME_BYTES_MAX: u64 = 460;
 
 /// With probability one half, lowers each limit that the scenario can afford. The rest of the scenario must be final.
@@ -79,7 +79,8 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
     if limits.disk_backlog_bytes < Limits::DEFAULT.disk_backlog_bytes {
-        // Each fetch exceeds such a backlog, so the next one waits for the retry timer. Small fetches are too slow.
+        // With a low backlog limit, every fetch waits for the retry timer. Keep fetches large, or catching up takes too
+        // long.
         (limits.fetch_entries, limits.fetch_bytes) = (Limits::DEFAULT.fetch_entries, Limits::DEFAULT.fetch_bytes);
     }
     if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {

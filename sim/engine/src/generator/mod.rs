@@ -99,7 +99,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             }
             // After a load, the bounds of the oracles of progress depend on the backlog, not on election timeouts.
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
-            // A denied write would count as the end of a failover.
+            // Also skip runs with users, where a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
             scenario
         }

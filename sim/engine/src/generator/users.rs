@@ -7,7 +7,7 @@ use crate::scenario::{
 };
 use iosdb_core::{Epoch, Span, Time, USERS_LEVEL};
 
-/// Gives users to a third of the scenarios in which several clients can send random requests or etcd calls.
+/// Enables users in a third of the scenarios in which several clients can send random requests or etcd calls.
 pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if cluster.clients < 2 || workload.random_clients == 0 && workload.etcd.clients < 2 || !draw.one_in(3) {

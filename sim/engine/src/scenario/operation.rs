@@ -186,8 +186,8 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
-    /// Whether the first client turns authentication on, and changes the rights of the others. That needs a restored
-    /// cluster, whose backup then has users, or a change to the level of users.
+    /// Whether the first client turns authentication on, and changes the rights of the others. Requires either a
+    /// restored cluster, whose backup then includes users, or an upgrade to the level that supports users.
     pub users: bool,
     pub etcd: EtcdWorkload,
 }

@@ -252,7 +252,8 @@ impl StoreModel {
         Execution::new(self, state).answer(request).0
     }
 
-    /// The other valid reply to a continuation of a compacted revision: the member may have freed that history.
+    /// The alternative valid reply when a read continues at a compacted revision, whose history the member may have
+    /// freed.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
         let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
         let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);

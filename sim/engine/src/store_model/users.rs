@@ -1,6 +1,6 @@
-//! The meaning of users, roles and tokens, and the rights of a caller, after `docs/users.md`.
+//! A reference model of users, roles, tokens and authorization, following `docs/users.md`.
 //!
-//! The model knows no limit on names or sizes, and no invalid name or interval. Simulated clients stay within them.
+//! The model does not validate names, sizes or intervals, because simulated clients send only valid ones.
 
 use super::State;
 use iosdb_core::{
@@ -23,7 +23,7 @@ pub struct Users {
 
 #[derive(Clone, Debug)]
 pub struct User {
-    /// The revisions that have added the user, and set his password.
+    /// The auth revisions at which the user was added (`id`) and the password was set (`version`).
     id: u64,
     pub version: u64,
     pub password: Option<String>,
@@ -43,7 +43,7 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
 }
 
 impl Users {
-    /// Executes a request of the batch at `index`. The simulated administrator never takes anything from `root`.
+    /// Executes a request of the batch at `index`. The simulated administrator never revokes anything from `root`.
     pub(super) fn execute(
         &mut self,
         request: AuthRequest<'_>,
@@ -171,7 +171,7 @@ impl Users {
 }
 
 impl State {
-    /// The number that marks the leases and sessions of a caller, if he is a user now.
+    /// The owner id for the caller's leases and sessions, if the caller is currently a valid user.
     pub fn user_id(&self, caller: CallerRef<'_>) -> Option<u64> {
         Some(self.users.identify(caller).ok()??.id)
     }
@@ -182,7 +182,7 @@ impl State {
         tokens.any(|token| self.users.is_valid(token, self.log_time))
     }
 
-    /// Whether a caller may do something in this state. Members are trusted.
+    /// Whether a caller may perform `action` in this state. Members are trusted.
     pub fn verdict(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Some(user) = self.users.identify(caller)? else { return Ok(()) };
         let rights = Rights { state: self, name: caller.user().unwrap_or_default(), user };
@@ -248,8 +248,8 @@ impl Rights<'_> {
         }
     }
 
-    /// A gap among the permissions begins at the first of `keys`, or where a permission ends. So only those keys are
-    /// tried.
+    /// Whether the permissions cover `keys`. A gap can begin only at the first key or at the end of a permission, so
+    /// only those points are checked.
     fn cover(&self, keys: Keys<'_>, wanted: Allow) -> bool {
         if wanted == Allow::ReadWrite {
             return self.cover(keys, Allow::Read) && self.cover(keys, Allow::Write);

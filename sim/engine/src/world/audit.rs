@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    /// Closes the connections of a copy of a member, and checks that the member keeps nothing for them.
+    /// Closes all client connections on a clone of a member, and checks that no per-connection state leaks.
     fn audit_without_clients(&mut self, id: NodeId) -> AuditResult {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];

@@ -20,8 +20,8 @@
 //!
 //! There are four exceptions. A member that receives a snapshot executes nothing, so it may refuse requests. A leader
 //! with a full log refuses commands while it writes the snapshot that makes room, however long that takes. A leader
-//! that executes commands and has more commands queued may refuse those of any member for overload, because its queue
-//! gives the members no equal shares. If a cluster commits only one request at a time, client retries can overload it
+//! that executes commands and has more commands queued may refuse any member's commands as overloaded, because its
+//! queue is not fair between members. If a cluster commits only one request at a time, client retries can overload it
 //! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
@@ -459,7 +459,7 @@ impl World {
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }
-        // The set need not follow a leader outside it, so the time counts from the end of the last such leader.
+        // Healthy members need not follow an unhealthy leader, so measure from when such a leader last led.
         let activity = |id: NodeId| &self.availability.members[usize::from(id.0)];
         let outsiders = self.processes.iter().map(|process| process.id).filter(|id| !healthy.contains(*id));
         let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);

@@ -116,7 +116,7 @@ impl World {
         let mut restorer = Restorer::begin_foreign(blank.clone());
         let restored = restorer.feed(&stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
-        // `ios restore` refuses a file whose head has another revision than its state.
+        // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
         let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank)?;
         self.latest_backup = Backup::new(state, &original);

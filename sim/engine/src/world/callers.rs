@@ -24,8 +24,8 @@ fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     &CALLERS[(number % CALLERS.len() as u64) as usize]
 }
 
-/// Finds the first write that has none of its original callers, and describes it. A member marks the callers of its
-/// gateway, so callers are compared by their parts.
+/// Describes the first write whose caller is not one of its original senders. Callers are compared field by field,
+/// because a member marks its gateway's callers as relayed.
 fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
     let is_same = |one: CallerRef<'_>, other: CallerRef<'_>| {
         let parts = |it| (CallerRef::principal(it), it.address(), it.program());

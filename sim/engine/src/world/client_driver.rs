@@ -615,7 +615,7 @@ impl World {
         }
         self.observe_completion(position, is_done);
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
-        // A denial is the last word for a tenant. The oracle `rights` has checked it.
+        // A denial is a valid final outcome for a tenant. The oracle `rights` has already checked it.
         let is_denied = matches!(
             outcome,
             Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_)) }

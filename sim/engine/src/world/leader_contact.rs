@@ -1,8 +1,8 @@
 //! Checks that a member which hears its leader neither starts nor supports an election.
 //!
 //! A member that breaks this rule deposes healthy leaders. The cluster recovers each time, so no other oracle notices.
-//! After a member has acknowledged a heartbeat, the member must wait for one of these delays before it counts the
-//! leader as missing:
+//! After a member has acknowledged a heartbeat, the member must wait for one of these delays before it suspects the
+//! leader:
 //! - an election timeout;
 //! - the reconnect timeout, after its link to the leader broke;
 //! - three heartbeat intervals, if a client suggests an election.
@@ -22,7 +22,8 @@ pub struct LeaderContact {
     arriving: Option<Heartbeat>,
     /// The latest heartbeat that the member has acknowledged without waiting for its disk.
     acknowledged: Option<Heartbeat>,
-    /// The member's commit index, and the time of the last heartbeat at which it was new or no batch waited above it.
+    /// The member's commit index, and the last heartbeat time at which the index had advanced or nothing was
+    /// uncommitted.
     commit_index: (Index, Time),
 }
 
@@ -30,7 +31,7 @@ pub struct LeaderContact {
 struct Heartbeat {
     leader: NodeId,
     arrived_at: Time,
-    /// The earliest time at which the member may count the leader as missing.
+    /// The earliest time at which the member may suspect the leader.
     missing_at: Time,
     has_uncommitted_batch: bool,
 }
@@ -65,7 +66,7 @@ impl LeaderContact {
         }
     }
 
-    /// Ends the rule if the leader repeats the proposal that has been waiting for two election timeouts.
+    /// Waives the rule if the leader repeats the proposal that has been waiting for two election timeouts.
     fn on_proposal(&mut self, now: Time, options: &Options, from: NodeId, index: Index) {
         let (commit_index, since) = self.commit_index;
         if index == commit_index.next() && now.since(since) >= options.election_timeout.times(2) {

@@ -16,7 +16,7 @@
 //! | --- | --- |
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
-//! | `resources`, `overload` | finite bandwidth, throughput and processor time, and the overload oracles |
+//! | `resources`, `overload` | finite bandwidth, throughput and CPU time, and the overload oracles |
 //! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |

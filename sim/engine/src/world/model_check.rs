@@ -41,7 +41,7 @@ pub struct ModelCheck {
 #[derive(Debug)]
 pub struct Write {
     pub request: Bytes,
-    /// The callers of its copies, and whether the first copy came from a gateway.
+    /// The callers of all attempts of the write, and whether the first attempt came from a gateway.
     pub callers: Vec<Caller>,
     is_relayed: bool,
     /// Whether the request has reached a member whose state allowed admitting it.
@@ -140,7 +140,7 @@ impl World {
         if let Some(key) = start.write {
             let Write { request, callers, .. } = &self.model_check.writes[&key];
             let admits = |state: &State| match self.model_check.model.refusal(state, request) {
-                // A caller without the right must not learn whether his write fits into the quota.
+                // An unauthorized caller must not learn whether the write fits into the quota.
                 Some(Refusal::Full { .. }) => {
                     callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
                 }

@@ -116,7 +116,7 @@ struct Bursts {
     queued_bytes: u64,
     /// When the queue was last so short that it might not have been congested.
     short_queue_at: Time,
-    /// By how much a short queue has grown faster than the load, in total.
+    /// The total growth of an uncongested queue in excess of the offered load.
     bytes: u64,
 }
 
@@ -410,7 +410,7 @@ impl World {
     fn observe_queue(&mut self, queued_bytes: u64, offered_bytes: u64) {
         let (now, timeout) = (self.now(), self.timeouts(1));
         let Overload { bursts, measurement, .. } = &mut self.overload;
-        // Without a measurement, the previous sample may be that of another leader.
+        // Without a measurement, the previous sample may come from another leader.
         let previous_bytes = if measurement.is_some() { bursts.queued_bytes } else { 0 };
         bursts.queued_bytes = queued_bytes;
         if previous_bytes <= offered_bytes {

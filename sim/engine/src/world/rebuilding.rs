@@ -152,7 +152,7 @@ impl World {
         Ok((recovery, readable))
     }
 
-    /// Executes the recovered batches, and compares them and their results with those of the cluster.
+    /// Executes the recovered batches, and compares them and their results with the cluster's.
     fn compare_batches(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
         while let Some((index, digest)) = recovery.execute_next() {
             let state = recovery.state().expect("it has just executed a batch");

@@ -1,9 +1,8 @@
-//! Finite resources: the bandwidth of links, the throughput of disks, and the time of processors.
+//! Finite resources: link bandwidth, disk throughput and CPU time.
 //!
-//! Each direction of a link is a stream behind a send buffer. Frames leave the buffer one after the other, and only
-//! then are subject to the delays and faults of [`super::network`]. All files of a disk share its throughput. A
-//! processor reads the messages of one sender in order, and gives each sender an equal share of its time, as an event
-//! loop does.
+//! Each direction of a link has a send buffer. Frames leave the buffer in order, and only then are subject to the
+//! delays and faults of [`super::network`]. All files of a disk share its throughput. Like an event loop, a member
+//! processes each sender's messages in order, and divides its CPU time equally among senders.
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
@@ -37,7 +36,7 @@ pub(super) fn lowest_rate(rates: impl IntoIterator<Item = u64>) -> u64 {
 /// The current usage of all links, disks and processors.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
-    /// Whether anything is limited at any time of the run.
+    /// Whether the scenario limits any resource at any point in the run.
     pub has_limits: bool,
     endpoints: usize,
     /// For each link: when its send buffer will be empty.
@@ -54,7 +53,7 @@ pub(super) struct Resources {
 #[derive(Debug, Default)]
 struct Inbox {
     /// Each message with its processing time, ordered by virtual finish time and then by arrival. The virtual finish
-    /// time accumulates the processor time of the message's sender.
+    /// time accumulates the CPU time used by the message's sender.
     waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
     /// The number of messages that have arrived so far.
     arrivals: u64,

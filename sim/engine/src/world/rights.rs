@@ -1,8 +1,8 @@
-//! The oracle `rights`: members allow and deny what the [model](crate::store_model) of users allows and denies.
+//! The oracle `rights`: the members' authorization decisions must match the [model](crate::store_model).
 //!
 //! - A write is executed only if its caller has the right at exactly that point of the log, and owns the session.
 //! - A member sends a reply, an event or a denial only if one of the states that it had during that step gives that
-//!   verdict. So a watch gets no event after its member has executed the loss of its right.
+//!   verdict. So a watch gets no event after its member has applied the revocation.
 //! - Only the owner of a session gets its stored replies, and only a caller with the right learns of the quota.
 //!
 //! The model learns the owner of a session from its first write while authentication is on, and so no sooner than the
@@ -30,13 +30,13 @@ pub(super) struct Rights {
     pub logins: BTreeMap<ConnectionId, Caller>,
     /// The requests that need a right, each with the index that its member had applied when it arrived.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
-    /// The user of each session, and the index from which the session is known to be his.
+    /// The owner of each session, and the index from which that ownership is known.
     owners: BTreeMap<SessionId, (u64, Index)>,
     /// The latest write in one of these sessions.
     pub latest_owned_write: Option<WriteKey>,
 }
 
-/// What a request needs. `None` if anyone may send it.
+/// The action that a request must be authorized for. `None` if anyone may send it.
 fn action_of(body: &Body) -> Option<Action<'_>> {
     Some(match body {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
@@ -54,7 +54,7 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
 impl Rights {
     /// Records a request that arrives at a member.
     pub fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, applied: Index) {
-        // A member replaces the caller of these requests of its gateway with itself.
+        // For these gateway requests, the member substitutes its own identity for the caller.
         let is_of_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
         match action_of(&request.body) {
             None => return,
@@ -68,7 +68,7 @@ impl Rights {
         }
     }
 
-    /// Of the callers that have sent a write, finds the one for whom the batch at `index` may execute it in `state`.
+    /// Among the callers that sent a write, finds one that is authorized to execute it at `index` in `state`.
     pub fn executor<'c>(
         &mut self,
         (state, index): (&State, Index),
@@ -91,7 +91,8 @@ impl Rights {
         owner.zip(state.user_id(caller.borrowed())).is_none_or(|((owner, _), user)| *owner == user)
     }
 
-    /// Whether a member with an applied index in `range` may send this response. `None` if it tells nothing.
+    /// Whether a member with an applied index in `range` may send this response. `None` if the response implies no
+    /// authorization decision.
     fn is_justified(
         &self,
         model: &ModelCheck,
@@ -111,7 +112,7 @@ impl Rights {
             (_, ClientResponse::Refused { refusal, .. }) if !matches!(refusal, Refusal::Full { .. }) => return None,
             (_, ClientResponse::Progress { .. } | ClientResponse::Members { .. }) => return None,
             (Body::Watch { .. }, ClientResponse::Done { .. }) => return None,
-            // The reply may be a stored one, from a time when the owner still had the right.
+            // The reply may be cached from a time when the owner was still authorized.
             (Body::Write { session, .. }, ClientResponse::Written { .. }) | (Body::KeepAlive { session }, _) => {
                 let is_owner = |state| self.may_use(Some(*session), caller, (state, range.0.min(range.1)));
                 states.any(|state| verdict(state, Action::Use(Right::User)).is_ok() && is_owner(state))

@@ -68,7 +68,7 @@ impl World {
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
             let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
-            // A token expires too, but only after minutes.
+            // Do not wait for tokens to expire, which takes minutes.
             let has_only_tokens = self.scenario.workload.users && node.service().usage().leases == 0;
             let has_leases = node.service().next_expiry().is_some() && !has_only_tokens;
             let why = if !is_cut_off && log_incomplete && node.votes() {

@@ -1,11 +1,11 @@
-//! The users of simulated clients, and their administrator. [`rights`](super::rights) checks what they get.
+//! The users of simulated clients, and their administrator. [`rights`](super::rights) checks the responses.
 //!
 //! The first client and the operator are `root`. The first client sets up users and roles, turns authentication on, and
-//! then changes them at random. Every other client is a *tenant*: it has one of two users, whose rights come and go.
-//! Besides its usual requests, a tenant tries those of the administrator and of an operator, and the sessions of
-//! others.
+//! then changes them at random. Every other client is a *tenant*: it logs in as one of two users, whose rights are
+//! granted and revoked over time. Tenants also attempt administrative requests, and try to hijack other users'
+//! sessions.
 //!
-//! The simulator stands in for the driver that logs a native connection in. A password is its own hash.
+//! The simulator performs native logins in place of the driver. Passwords are not hashed.
 
 use super::World;
 use crate::{choice::Stream, store_model::Users, subject::Random};
@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 pub(super) const TENANTS: [&str; 2] = ["ada", "bob"];
 pub(super) const ROLES: [&str; 2] = ["a", "b"];
 const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
-/// The keys and ends of permissions. They overlap, touch, and end just before or after the keys of random requests.
+/// The key ranges of permissions. They overlap, touch, and end just before or after the keys of random requests.
 const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"\0", b"\0"),
     (b"a", b"~"),
@@ -34,7 +34,7 @@ const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"~a\0", b"~b/"),
     (b"~b", b"\0"),
 ];
-/// The first requests of the administrator. He repeats one whenever its effect is gone.
+/// The administrator's setup requests. Each is repeated whenever its effect has been undone.
 pub(super) const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::AddUser { name: ROOT, password: None },
     AuthRequest::GrantRole { user: ROOT, role: ROOT },
@@ -48,7 +48,7 @@ pub(super) const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
     AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
-/// The lowest tag of the requests that a tenant sends past its client, which ignores the answers.
+/// The lowest tag for raw requests that bypass a tenant's client state machine, which ignores the responses.
 const FIRST_TAG: u64 = 1 << 50;
 
 pub(super) fn user_of(client_id: u8) -> &'static str {
@@ -124,7 +124,7 @@ impl World {
         self.rights.logins.entry(connection).or_insert_with(log_in).clone()
     }
 
-    /// Takes a client's next step as the administrator or as a tenant. Returns its request about users, if it has one.
+    /// Takes a client's next step as the administrator or as a tenant. Returns the auth request to send, if any.
     pub(super) fn act_as_user(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
         let users = self.model_check.model.state().users.clone();
@@ -154,11 +154,11 @@ impl World {
         None
     }
 
-    /// A request in the session of another user: a copy of his latest write, or a keep-alive.
+    /// Tries to hijack another user's session, with a copy of the session's latest write or with a keep-alive.
     fn theft(&self, client_id: u8, random: &mut Random) -> Option<Body> {
         let key @ (session, sequence) = self.rights.latest_owned_write?;
         let write = &self.model_check.writes[&key];
-        // Once authentication is off, the copy may be executed. The history may have its original as "not done".
+        // The copy may execute once authentication is off, so avoid writes that the history may record as "not done".
         let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);
         let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {

@@ -477,8 +477,9 @@ impl World {
         })
     }
 
-    /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give
-    /// up too, because a dead holder's lease could outlast the run. So they do if they cannot all keep their leases.
+    /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give up
+    /// too, because a dead holder's lease could outlast the run. Waiters also give up if they cannot all keep their
+    /// leases.
     pub(super) fn release_claims(&mut self) {
         let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.scenario.cluster.clients {
@@ -503,7 +504,8 @@ impl World {
         let has_keys = |id: NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
             let store = node.and_then(|node| node.service().store());
-            // Clients may outrun every snapshot transfer. The member must then catch up when they fall silent.
+            // Exempt a member whose snapshot transfers cannot keep up with the writes. It must catch up once clients
+            // stop.
             let is_outrun =
                 || self.has_outrun_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
             store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()

@@ -85,7 +85,7 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
     drill.audit()
 }
 
-/// A store that executes `wrong_request` in place of `right_request`.
+/// A store that executes `wrong_request` instead of `right_request`.
 #[derive(Clone, Debug)]
 struct FaultyStore {
     store: Store,

@@ -43,7 +43,7 @@ const REQUESTS_PPM: u32 = 50_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
-/// How often a drill looks for a leader, and how many election timeouts it waits for one.
+/// The poll interval and the timeout, in election timeouts, while a drill waits for a leader.
 const POLL_INTERVAL: Span = Span::millis(10);
 const ELECTION_TIMEOUTS_MAX: u64 = 40;
 
@@ -146,7 +146,7 @@ struct Drill {
     cluster: RamCluster<AnyService, Observer>,
     /// The client's session, and its last sequence number.
     session: Option<(SessionId, Sequence)>,
-    /// The time of day on all machines, in nanoseconds since 1970.
+    /// The wall-clock time on all machines, in nanoseconds since 1970.
     unix_ns: u64,
 }
 

@@ -5,7 +5,7 @@
 //! - Members with different states form no cluster, and no member serves a read before the cluster has started.
 //! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
 //! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
-//! - Users, passwords, roles and the owners of leases are those of the backup.
+//! - Users, passwords, roles and the owners of leases match the backup.
 //! - Revisions, lease ids and session ids are above all that were issued before, even after the backup.
 //! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
 
@@ -47,7 +47,7 @@ struct Contents {
     entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
     leases: BTreeMap<LeaseId, Span>,
-    /// The replies to all questions about users and roles.
+    /// The replies to all queries about users and roles.
     users: Vec<Vec<u8>>,
 }
 
@@ -111,7 +111,7 @@ impl Contents {
         self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
     }
 
-    /// Gives the leases the ids of `other`, in the same order.
+    /// Renumbers the leases with the ids from `other`, in order.
     fn with_lease_ids_of(mut self, other: &Self) -> Self {
         let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
         let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);
@@ -274,7 +274,7 @@ fn check_old_client(drill: &mut Drill, old: &Contents, old_client: &OldClient) -
         Body::Watch { from: old_client.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
     let is_compacted = matches!(refusal(drill.request(watch).ok()), Some(Refusal::Compacted { .. }));
     audit::require(is_compacted, "a watch continues from an old revision")?;
-    // The new session exists first, so that a repeated id would be noticed.
+    // Open the new session first, so that a reused session id is detected.
     drill.write(&[Operation::get(b"key")])?;
     let is_new = drill.session.is_some_and(|(session, _)| session.index.0 > old_client.highest_number);
     audit::require(is_new, "a restored cluster repeats a session id")?;
@@ -312,7 +312,7 @@ fn write_and_back_up(drill: &mut Drill, contents: &mut Contents) -> Result<Backu
     }
     put(drill, contents, b"drill", b"overwritten", LeaseId::NONE)?;
     put(drill, contents, b"drill", b"value", LeaseId::NONE)?;
-    // The leases use up some of their time.
+    // Let part of the leases' TTL elapse.
     drill.run_for_timeouts(1);
     let alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
     drill.write(&[Operation::Alarm { alarm, is_active: true }])?;

@@ -91,7 +91,7 @@ pub(super) struct Context {
     pub compacted: i64,
     /// The member had applied at least this index.
     pub applied: Index,
-    /// The index that has issued the call's token.
+    /// The log index at which the call's token was issued.
     pub token: Option<Index>,
     /// The call's number in the trace; `None` for a workload operation, which is traced under the operation's number.
     pub number: Option<u32>,

@@ -71,7 +71,7 @@ impl World {
         connection
     }
 
-    /// The applied index of the process that serves a connection. That of a later process may be lower.
+    /// The applied index of the process that serves a connection. After a restart, the member's index may be lower.
     pub(super) fn applied_behind(&self, connection: usize) -> Index {
         let Connection { node, member_end, .. } = self.etcd.connections[connection];
         if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }

@@ -225,7 +225,8 @@ impl World {
         }
     }
 
-    /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last one has more than pairs.
+    /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last chunk may set fields other
+    /// than `kvs`.
     fn call_range_stream(&mut self, client: u8, range: RangeRequest) {
         let RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, .. } = range;
         let range =

@@ -173,7 +173,7 @@ impl World {
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
-            // The disk may have space again, because the member notices that only when it retries after a pause.
+            // Accept the error if the disk was ever full: the member notices free space only at its next retry.
             let may_be_full = world.processes[usize::from(context.node.0)].has_run_out_of_space;
             if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(NO_SNAPSHOTS)) {
                 return Ok(());

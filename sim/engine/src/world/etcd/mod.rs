@@ -180,7 +180,7 @@ impl World {
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),
-            // The checks of leases and locks expect no denial.
+            // Tenants skip leases and locks, whose checks do not handle denials.
             Activity::Leases if self.is_tenant(client) => {}
             Activity::Leases => self.use_lease(client, random),
         }

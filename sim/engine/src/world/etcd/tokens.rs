@@ -2,7 +2,7 @@
 //!
 //! The first client has the certificate of `root`. A tenant logs in whenever a call is denied for lack of a valid
 //! token, as etcd's Go client does, and uses that token at every member. The requests that a gateway passes to its node
-//! are checked like those of native clients.
+//! are checked like native requests.
 
 use super::{
     calls::{Context, Failure, Method, Verdict},
@@ -25,7 +25,7 @@ const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
-/// Whether this is the text of an error, or the reason for the end of a watch, that denies the caller.
+/// Whether an error message, or a watch's cancel reason, reports a denial.
 pub(super) fn is_denial(text: &str) -> bool {
     [NO_USER, INVALID_TOKEN, "etcdserver: permission denied"].iter().any(|denial| text.ends_with(denial))
 }

@@ -15,10 +15,10 @@ use iosdb_gateway::messages::etcdserverpb::{
 const UNKNOWN_VARIANT: i32 = 9;
 const EMPTY_KEY: &str = "key is not provided";
 
-/// The end of the error's text, if a change has made the request invalid.
+/// The suffix of the expected error message, if the mutation has made the request invalid.
 type Rejection = Option<&'static str>;
 
-/// Changes one part of a valid request.
+/// Mutates one part of a valid request.
 pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Rejection {
     match request {
         Request::RequestRange(range) => change_range(range, random),
@@ -94,7 +94,7 @@ fn change_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Reje
     Some("duplicate key given in txn request")
 }
 
-/// Checks that an invalid request fails with its own error, or with one that any call may get.
+/// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
 pub(super) fn check_rejected<R>(text: &str, reply: Result<R, Failure>) -> Verdict {
     match reply {
         Ok(_) => Err(format!("an invalid request succeeds instead of failing with {text:?}")),
