@@ -111,7 +111,7 @@ impl Target {
     }
 }
 
-/// Starts three members of etcd, or else of Ios. Returns the title, and their etcd addresses in the order of `servers`.
+/// Starts a three-member etcd or Ios cluster. Returns its title, and the etcd addresses in the order of `servers`.
 pub async fn start_etcd_api(
     system: System,
     servers: &mut Servers,
@@ -189,7 +189,7 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
     Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(leader)))
 }
 
-/// Sends a text, and returns all that the member answers until it closes the connection.
+/// Sends `request`, and reads the response until the member closes the connection.
 pub async fn exchange(member: SocketAddr, request: &str) -> Result<String, BoxError> {
     let mut stream = TcpStream::connect(member).await?;
     stream.write_all(request.as_bytes()).await?;

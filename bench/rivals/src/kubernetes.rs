@@ -1,4 +1,4 @@
-//! The load of a Kubernetes cluster, on one system after the other: each may need most of the machine's memory.
+//! Simulates the load of a Kubernetes cluster. Systems run one at a time, because each may need most of the memory.
 
 mod objects;
 mod client;
@@ -31,7 +31,7 @@ use std::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
-/// In a shorter run than this, all intervals shrink in proportion, so that everything still happens.
+/// Shorter runs scale all intervals down proportionally, so that every periodic task still runs.
 const FULL_LENGTH: Duration = Duration::from_secs(600);
 
 /// Options of the load of Kubernetes.
@@ -77,12 +77,12 @@ fn parse_rate(text: &str) -> Result<Rate, &'static str> {
     }
 }
 
-/// What all tasks of a run on one system share.
+/// State shared by all tasks of one run.
 struct Run {
     options: Options,
     length: Duration,
     members: [SocketAddr; 3],
-    /// The origin of the times in values.
+    /// The reference point for the timestamps embedded in values.
     created_at: Instant,
     client: Client,
     /// For lists, counts and compactions. It has its own connections, so that small answers do not wait behind pages.
@@ -96,7 +96,7 @@ impl Run {
         self.stats.lock().expect("no thread panics while it holds this lock")
     }
 
-    /// An interval of this many seconds in a run of full length.
+    /// Scales an interval of a full-length run to the length of this run.
     fn scaled(&self, seconds: u32) -> Duration {
         self.length.min(FULL_LENGTH) * seconds / FULL_LENGTH.as_secs() as u32
     }
@@ -140,7 +140,7 @@ async fn measure(options: &Options, length: Duration, system: System, paths: &Pa
         length,
         members,
         created_at: Instant::now(),
-        // An API server gives a request one minute.
+        // The API server's request timeout is one minute.
         client: Client::new(members, Duration::from_secs(60))?,
         bulk_client: Client::new(members, Duration::from_secs(300))?,
         objects: Objects::new(options),

@@ -1,4 +1,4 @@
-//! Starts server processes, measures what they use, and stops them.
+//! Starts server processes, measures their resource usage, and stops them.
 
 use crate::BoxError;
 use rustix::process::{Pid, Signal, kill_process};
@@ -27,15 +27,15 @@ const TICK_US: u64 = 10_000;
 pub struct Servers {
     processes: Vec<Child>,
     commands: Vec<Command>,
-    /// What killed processes had used, so that the sums never fall.
+    /// The accumulated usage of killed processes, which keeps the totals monotonic.
     killed: Usage,
     folder: TempDir,
 }
 
-/// What processes have used so far.
+/// Cumulative resource usage of processes.
 #[derive(Clone, Copy, Default)]
 pub struct Usage {
-    /// Processor time in user and kernel mode, in microseconds.
+    /// CPU time in user and kernel mode, in microseconds.
     pub cpu_us: u64,
     /// `write_bytes` of `/proc/PID/io`, which may overcount: see [`crate::disk`].
     pub written_bytes: u64,
@@ -126,7 +126,7 @@ impl Servers {
         }
     }
 
-    /// What all processes have used so far.
+    /// The cumulative resource usage of all processes.
     pub fn usage(&self) -> Result<Usage, BoxError> {
         self.processes.iter().try_fold(self.killed, Usage::plus)
     }

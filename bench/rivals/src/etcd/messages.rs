@@ -1,4 +1,4 @@
-//! The messages of etcd, with only the fields that are needed here. `()` stands for a message without any.
+//! The messages of etcd, with only the fields that are needed here. `()` stands for a message with no such field.
 
 use prost::{Message, bytes::Bytes};
 

@@ -8,14 +8,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub const API_SERVERS: usize = 3;
 
-/// Numbers of events that one API server did not get as it should.
+/// Counts of incorrectly delivered events for one API server.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Faults {
     pub lost: u64,
     pub duplicated: u64,
-    /// They came after a later event or progress notification of their watch.
+    /// Events that arrived after a later event or progress notification on the same watch.
     pub reordered: u64,
-    /// They lack `prev_kv`, or their key is not that of the write with their revision.
+    /// Events without `prev_kv`, or whose key differs from the key written at their revision.
     pub wrong: u64,
 }
 
@@ -62,7 +62,7 @@ impl Checker {
         faults.wrong += u64::from(event.kv.version != 1 && event.prev_kv.is_none());
     }
 
-    /// The faults of each API server, if the store has ended at the revision `last`.
+    /// The faults of each API server, given the store's final revision `last`.
     pub fn faults(&self, last: i64) -> [Faults; API_SERVERS] {
         std::array::from_fn(|api_server| {
             let mut faults = self.faults[api_server];

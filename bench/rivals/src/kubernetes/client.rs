@@ -15,21 +15,22 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 pub struct Client {
     channels: Vec<Channel>,
-    /// The time for a call with all its retries.
+    /// The timeout for a call, including all retries.
     timeout: Duration,
     calls: AtomicUsize,
     retries: AtomicUsize,
 }
 
 impl Client {
-    /// Connections are made when they are needed, and again after they break.
+    /// Connects lazily, and reconnects after a failure.
     pub fn new(members: [SocketAddr; 3], timeout: Duration) -> Result<Self, BoxError> {
         let channels = members.iter().map(|member| Ok(etcd::endpoint(*member)?.connect_lazy()));
         let channels = channels.collect::<Result<_, BoxError>>()?;
         Ok(Self { channels, timeout, calls: AtomicUsize::new(0), retries: AtomicUsize::new(0) })
     }
 
-    /// The connection to a member, whose number wraps around. A page of a list is far above the default size limit.
+    /// The connection to member `number`, modulo the cluster size. Lifts the message size limit, which list pages
+    /// exceed.
     pub fn member(&self, number: usize) -> Grpc<Channel> {
         Grpc::new(self.channels[number % self.channels.len()].clone()).max_decoding_message_size(usize::MAX)
     }
@@ -48,7 +49,7 @@ impl Client {
             let (mut member, mut backoff) = (self.calls.fetch_add(1, Relaxed), Duration::ZERO);
             loop {
                 match etcd::call(&mut self.member(member), method, request.clone()).await {
-                    // A compacted revision does not come back.
+                    // Retry every error except a compacted revision, which is permanent.
                     Err(error) if error.code() != Code::OutOfRange => last_error = error,
                     outcome => return outcome,
                 }

@@ -1,4 +1,4 @@
-//! Observes the members while they have load, and kills one.
+//! Monitors the members under load, and kills one.
 
 use super::{
     Run, reads,
@@ -53,7 +53,7 @@ impl Monitor {
                 () = &mut restart_at, if killed.is_some() => self.restart(killed.take().expect("it was checked"))?,
             }
         }
-        // The rest of a second may have too few writes for a percentile, so it joins the sample before it.
+        // Merge the last partial second into the previous sample: it may have too few writes for a percentile.
         let mut last = self.sample(start);
         if let Some(previous) = samples.pop() {
             (last.p99_ms, last.lag_p99_ms) =
@@ -125,7 +125,7 @@ fn print_progress(label: &str, samples: &[Sample]) {
     );
 }
 
-/// Asks a member for ever whether it leads, how large its history is, and whether it is back from its restart.
+/// Polls a member forever: whether it leads, the size of its history, and whether it has recovered from a restart.
 pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
     let mut grpc = run.client.member(member);
     loop {
@@ -154,7 +154,7 @@ pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
     }
 }
 
-/// Waits until the restarted member is back, if it is not yet.
+/// Waits until the restarted member responds again.
 pub async fn await_restart(run: &Run) {
     while run.stats().restarted.is_some_and(|(_, restarted_at)| restarted_at.elapsed() < RESTART_TIMEOUT) {
         sleep(POLL_INTERVAL).await;

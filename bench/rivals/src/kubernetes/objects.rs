@@ -1,4 +1,4 @@
-//! The objects of Kubernetes. Their sizes are those of kube-apiserver 1.34. Keys and values are derived, not stored.
+//! Kubernetes objects, sized as in kube-apiserver 1.34. Keys and values are generated on demand.
 
 use super::Options;
 use crate::etcd::messages::RangeRequest;
@@ -34,14 +34,14 @@ impl Kind {
     /// A request for all objects of this kind.
     pub fn range(self) -> RangeRequest {
         let prefix = self.layout().0;
-        // '0' follows '/'.
+        // The end of the prefix range: '0' follows '/' in ASCII.
         let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
         RangeRequest { key: prefix.into(), range_end, ..Default::default() }
     }
 
     pub fn key(self, id: u64) -> Vec<u8> {
         let (prefix, length, _) = self.layout();
-        // Real names have random parts, so writes do not arrive in the order of the keys.
+        // Scramble the id: real names have random parts, so writes do not arrive in key order.
         let mut key = format!("{prefix}{:016x}", id.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes();
         key.resize(length, b'x');
         key
@@ -62,7 +62,7 @@ impl Kind {
     }
 }
 
-/// The time in a value that [`Kind::value`] made.
+/// Extracts the timestamp from a value made by [`Kind::value`].
 pub fn sent_at(value: &[u8]) -> Option<Duration> {
     Some(Duration::from_micros(u64::from_le_bytes(*value.first_chunk()?)))
 }
@@ -70,7 +70,7 @@ pub fn sent_at(value: &[u8]) -> Option<Duration> {
 /// What the client knows of an object.
 #[derive(Default)]
 pub struct Object {
-    /// Determines the key. A pod that replaces another has a new one.
+    /// Determines the key. A replacement pod gets a new id.
     pub id: u64,
     /// The number of writes so far.
     pub version: u64,
@@ -78,7 +78,8 @@ pub struct Object {
     pub revision: i64,
 }
 
-/// All objects except events, which are never touched again. A write locks its object, so only intended compares fail.
+/// All objects except events, which are written only once. A write locks its object, so that compares fail only on
+/// purpose.
 pub struct Objects([Vec<Mutex<Object>>; 4]);
 
 impl Objects {

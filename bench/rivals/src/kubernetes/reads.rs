@@ -40,7 +40,7 @@ pub async fn get(run: Arc<Run>, node: u64, due: Instant) {
     }
 }
 
-/// Starts the tasks that follow the clock. They end with the run, or with the call that is then in progress.
+/// Spawns the periodic tasks. When the run ends, each finishes its current call and exits.
 pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
     async fn checked(run: Arc<Run>, check: &'static str, task: impl Future<Output = Result<(), BoxError>>) {
         if let Err(error) = task.await {
@@ -84,12 +84,12 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut revision = run.stats().checker.revision();
     let mut due = start + run.scaled(FIRST_COMPACTION_SECONDS);
     while wait_within(&run, start, due).await {
-        // `physical` delays the answer until the work is done, which tells which gets ran beside it.
+        // With `physical`, the call lasts until the compaction is done, so concurrent gets can be identified.
         let request = CompactionRequest { revision, physical: true };
         (revision, due) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
         run.stats().in_progress.compaction = true;
         let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
-        // The other members may need longer.
+        // Give the other members time to finish their compaction.
         sleep(Duration::from_secs(1)).await;
         run.stats().in_progress.compaction = false;
         // After a retry or an automatic compaction, the revision is compacted already.

@@ -67,7 +67,7 @@ pub struct Stats {
     pub elections: u64,
     /// The leader was killed, and has no successor yet.
     pub is_election_expected: bool,
-    /// A member that has not answered since its restart, and the time of that.
+    /// A member that has not answered since its restart, and the time of the restart.
     pub restarted: Option<(usize, Instant)>,
     pub restart_time: Option<Duration>,
     pub peak_memory: [u64; 3],
@@ -105,7 +105,7 @@ impl Stats {
         }
     }
 
-    /// Records that a member claims to lead. The terms of Ios grow by more than 1, so only their changes count.
+    /// Records that a member claims to lead. Counts term changes, not differences, because Ios skips term numbers.
     pub fn record_leader(&mut self, member: usize, term: u64) {
         if Some(term) <= self.term {
             return;
@@ -128,9 +128,9 @@ pub struct Cost {
     pub elections: u64,
     pub servers_cpu_us: f64,
     pub client_cpu_us: f64,
-    /// By the counters of the processes.
+    /// Bytes written, according to the per-process I/O counters.
     pub written_bytes: f64,
-    /// By the counter of the disk.
+    /// Bytes written, according to the block device's counter.
     pub disk_bytes: f64,
 }
 

@@ -19,13 +19,13 @@ use tonic_prost::ProstCodec;
 /// With four kinds, an API server sends ten progress requests a second.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Missing events are lost if none of them arrives for this long.
+/// Outstanding events count as lost once no event has arrived for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Watches a kind after `revision`, for ever. If the stream ends, it resumes at the next member.
 pub async fn watch(run: Arc<Run>, api_server: usize, kind: Kind, mut revision: i64) {
     for member in run.members.into_iter().cycle().skip(api_server + kind as usize) {
-        // Whatever the reason for the end, the checker decides whether harm was done.
+        // Ignore the error: the checker detects any lost or duplicated events.
         let _ = follow(&run, member, api_server, kind, &mut revision).await;
         run.stats().resumed_watches += 1;
         sleep(RETRY_INTERVAL).await;

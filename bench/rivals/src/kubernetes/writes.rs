@@ -20,7 +20,7 @@ const CONCURRENT_BATCHES: usize = 8;
 const CLOSED_LOOP_CLIENTS: u32 = 256;
 /// Bounds the memory of the open loop. A write that waits for its turn is late, and that counts as latency.
 const MAX_IN_FLIGHT: u32 = 4096;
-/// The number of pods whose lives are interleaved.
+/// The number of pods whose lifecycles are interleaved.
 const ACTIVE_PODS: usize = 500;
 /// `Compare.target` for the revision of the last modification.
 const MOD_REVISION: i32 = 2;
@@ -32,7 +32,7 @@ enum Step {
     Delete,
 }
 
-/// The life of a pod. The last step creates its successor, so the number of pods stays the same.
+/// The lifecycle of a pod. The last step creates its successor, so the number of pods stays the same.
 const POD_LIFE: [Step; 11] = {
     use Step::*;
     [Put, Event, Put, Event, Put, Event, Put, Event, Put, Delete, Put]
@@ -55,7 +55,7 @@ pub async fn preload(run: &Arc<Run>) -> Result<(), BoxError> {
 async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<(), BoxError> {
     let started_at = Instant::now();
     let puts = ids.clone().map(|id| put(kind.key(id as u64), kind.value(id as u64, 0, Duration::ZERO), 0));
-    // The compare fails if an attempt without an answer has created the batch.
+    // The compare fails if an earlier, unacknowledged attempt already created the batch.
     let (Ok(revision) | Err(KeyValue { mod_revision: revision, .. })) =
         compare_and_swap(&run, &guarded(kind.key(ids.start as u64), 0, puts.collect())).await?;
     for object in &run.objects.of(kind)[ids.clone()] {
@@ -79,7 +79,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
     let rate = run.options.rate.unwrap_or(Rate::PerSecond(run.options.nodes as f64 / 10.0 / heartbeats));
     let limit = if matches!(rate, Rate::Highest) { CLOSED_LOOP_CLIENTS } else { MAX_IN_FLIGHT };
     let in_flight = Arc::new(Semaphore::new(limit as usize));
-    // All systems get the same sequence.
+    // A fixed seed gives all systems the same sequence.
     let mut random = fastrand::Rng::with_seed(1);
     let (mut turns, mut woke_at, mut tasks) = ([0; 4], start, JoinSet::new());
     for number in 0_u64.. {
@@ -95,7 +95,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
         if start.elapsed() >= run.length {
             break;
         }
-        // The timer is late by a millisecond or so, which is not the servers' latency.
+        // Do not count the timer's own delay, about a millisecond, as server latency.
         let due = due.max(woke_at);
         let kind = match random.f64() {
             share if share < heartbeats => Kind::Heartbeat,
@@ -140,7 +140,7 @@ impl Write {
         let index =
             (self.turn / (ACTIVE_PODS * POD_LIFE.len()) * ACTIVE_PODS + self.turn % ACTIVE_PODS) % objects.len();
         let mut pod = objects[index].lock().await;
-        // Pods begin at different steps, so that the mix is steady. None begins with the last, because all exist.
+        // Stagger the pods' steps for a steady mix. No pod starts at the last step (create), because all are preloaded.
         let step = POD_LIFE[(pod.version as usize + index % (POD_LIFE.len() - 1)) % POD_LIFE.len()];
         if step == Step::Event {
             pod.version += 1;
@@ -169,7 +169,7 @@ impl Write {
                 Ok(revision) => break revision,
                 Err(current) => current,
             };
-            // An attempt without an answer may have been applied.
+            // An earlier, unacknowledged attempt may have been applied.
             if request.success[0].put.as_ref().map_or(current.mod_revision == 0, |put| put.value == current.value) {
                 break current.mod_revision;
             }
