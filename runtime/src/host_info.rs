@@ -98,7 +98,7 @@ pub(crate) struct ElectionCounter {
     times: VecDeque<Time>,
     total: Counter,
     /// The last view in which this member has led, or has acknowledged a heartbeat.
-    led_view: Option<View>,
+    last_leader_view: Option<View>,
     leader_changes: Counter,
 }
 
@@ -108,7 +108,7 @@ impl ElectionCounter {
         let total = registry.counter("ios_unplanned_elections_total", help);
         let help = "Leaders that this member has seen take office, itself and the first one included";
         let leader_changes = registry.counter("etcd_server_leader_changes_seen_total", help);
-        Self { leader_timed_out: false, times: VecDeque::new(), total, led_view: None, leader_changes }
+        Self { leader_timed_out: false, times: VecDeque::new(), total, last_leader_view: None, leader_changes }
     }
 
     /// Inspects one output of the node, to detect elections.
@@ -123,10 +123,10 @@ impl ElectionCounter {
             | Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
                 // A leader that moves to a higher view without an election timeout does not count as a leader change.
                 let is_change = |old: View| old.node != view.node || (old != *view && self.leader_timed_out);
-                if self.led_view.is_none_or(is_change) {
+                if self.last_leader_view.is_none_or(is_change) {
                     self.leader_changes.inc();
                 }
-                self.led_view = Some(*view);
+                self.last_leader_view = Some(*view);
                 self.leader_timed_out = false;
             }
             Output::Note(Note::Promised { .. }) if self.leader_timed_out => self.record(now),

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_right_password_matches_an_affordable_hash() {
+    fn verification_rejects_wrong_passwords_and_excessive_hash_costs() {
         let argon2 = hash_password("secret").unwrap();
         let bcrypt = bcrypt::hash_with_salt("secret", 4, [7; 16]).unwrap().format_for_version(bcrypt::Version::TwoA);
         assert_ne!(argon2, hash_password("secret").unwrap());

@@ -127,14 +127,14 @@ mod tests {
     const NONE: (bool, bool) = (false, false);
 
     #[test]
-    fn programs_may_use_any_name() {
+    fn non_browser_clients_may_use_any_host_name() {
         for headers in ["Host: ios.prod.svc:80\r\n", "Host: evil.example\r\nContent-Type: text/plain\r\n"] {
             assert_eq!((permitted("GET", headers), permitted("PUT", headers)), (BOTH, BOTH), "{headers}");
         }
     }
 
     #[test]
-    fn fetch_of_node_js_and_deno_counts_as_a_program() {
+    fn node_js_and_deno_fetch_count_as_non_browser_clients() {
         let node_js = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
         assert_eq!((permitted("GET", node_js), permitted("POST", node_js)), (BOTH, BOTH));
         // Deno's GET is refused, because a page could send the same GET after DNS rebinding.

@@ -137,7 +137,7 @@ impl Workers {
                 let (link, status, event_loop, new_clients) = ends;
                 let (clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
                 let tag = (number as u64) << WORKER_SHIFT;
-                Worker { tag, clients, poll, clock, link, status, event_loop, inputs, has_asked: false }.run();
+                Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
             })?;
             workers.handles.push(Handle {
                 link,
@@ -273,7 +273,7 @@ struct Worker {
     event_loop: Arc<Waker>,
     inputs: VecDeque<Input>,
     /// Diagnostics were requested, and have not arrived yet.
-    has_asked: bool,
+    awaits_diagnostics: bool,
 }
 
 impl Worker {
@@ -325,7 +325,7 @@ impl Worker {
                 Order::Adopt(accepted) => self.clients.adopt(now, *accepted, self.poll.registry(), &mut self.inputs),
                 Order::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
                 Order::Close(id) => self.clients.close_for_node(now, id),
-                Order::Diagnostics(received) => (diagnostics, self.has_asked) = (Some(received), false),
+                Order::Diagnostics(received) => (diagnostics, self.awaits_diagnostics) = (Some(received), false),
                 Order::Stop => {}
             }
         }
@@ -334,7 +334,7 @@ impl Worker {
 
     /// Passes the inputs of this iteration to the event loop. `response_bytes` bytes of responses have been handled.
     fn post_inputs(&mut self, response_bytes: usize) {
-        let asks = self.clients.needs_diagnostics() && !mem::replace(&mut self.has_asked, true);
+        let asks = self.clients.needs_diagnostics() && !mem::replace(&mut self.awaits_diagnostics, true);
         let mut mailbox = lock(&self.link.mailbox);
         let needs_wake = asks || mailbox.inputs.is_empty() && !self.inputs.is_empty();
         for mut input in self.inputs.drain(..) {

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_admits_a_member_at_its_own_host_and_admitted_hosts() {
+    fn voter_admits_only_configured_or_allowlisted_hosts() {
         let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "admitted")].map(|(id, host)| admits(&voter(), id, host));
         assert_eq!(verdicts, [true, false, false, true]);
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_or_moved_member_loses_its_host_after_the_change_is_complete() {
+    fn former_host_is_refused_after_the_grace_period() {
         for after in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
             let (mut admission, complete) = (voter(), Time(1) + Span::secs(999));
             admission.set_changing(Time(1), false);

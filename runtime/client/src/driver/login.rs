@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_does_not_leave_the_machine_in_plain_text() {
+    fn plaintext_password_is_not_sent_to_a_remote_host() {
         let credentials = Credentials { user: "ada".into(), password: "marker".into() };
         let login = |peer: &str| login_request(Some(&credentials), false, Ok(peer.parse().unwrap()));
         assert!(login("10.0.0.1:7200").is_err());

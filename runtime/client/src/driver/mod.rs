@@ -771,7 +771,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn every_address_of_a_name_is_tried() {
+    fn every_resolved_address_is_tried() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

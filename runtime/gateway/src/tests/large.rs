@@ -32,7 +32,7 @@ fn all_keys() -> RangeRequest {
 }
 
 #[test]
-fn a_long_range_waits_for_its_reader_and_survives_a_compaction() {
+fn long_range_respects_backpressure_and_survives_a_compaction() {
     let mut world = world_with(20, MIB);
     world.reconnect_with(Limits { reply_bytes_max: MIB, ..Limits::default() });
     let mut call = world.open("/etcdserverpb.KV/Range", &[]);
@@ -63,7 +63,7 @@ fn range_stream_sends_chunks_and_refuses_to_sort() {
 }
 
 #[test]
-fn the_newest_of_many_keys_needs_memory_for_one_page() {
+fn finding_the_newest_key_needs_only_one_page_of_memory() {
     let mut world = World::new();
     let work_limits = WorkLimits { range_keys: 4, request_keys: 4, ..WorkLimits::DEFAULT };
     world.store = Store::with_work_limits(Default::default(), work_limits);
@@ -110,7 +110,7 @@ fn start_unread(world: &mut World, path: &str, request: &impl prost::Message) ->
 }
 
 #[test]
-fn the_previous_pairs_of_a_deletion_wait_for_their_reader() {
+fn prev_kvs_of_a_deletion_respect_backpressure() {
     let mut world = world_with(12, MIB);
     let delete = DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: true };
     let mut call = start_unread(&mut world, "/etcdserverpb.KV/DeleteRange", &delete);
@@ -120,7 +120,7 @@ fn the_previous_pairs_of_a_deletion_wait_for_their_reader() {
 }
 
 #[test]
-fn a_deletion_whose_results_are_freed_does_not_look_refused() {
+fn deletion_with_lost_results_is_not_reported_as_refused() {
     let mut world = World::new();
     world.store = Store::new(iosdb_store::Limits { compacted_bytes_max: 0, ..Default::default() });
     (0..12).for_each(|number| put(&mut world, &format!("k{number:02}"), MIB));
@@ -135,7 +135,7 @@ fn a_deletion_whose_results_are_freed_does_not_look_refused() {
 }
 
 #[test]
-fn the_ranges_of_nested_transactions_wait_for_their_reader() {
+fn ranges_in_nested_transactions_respect_backpressure() {
     let transaction = |requests: Vec<Request>| {
         let success = requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         TxnRequest { success, ..Default::default() }
@@ -156,7 +156,7 @@ fn the_ranges_of_nested_transactions_wait_for_their_reader() {
 }
 
 #[test]
-fn sorted_ranges_wait_for_their_reader() {
+fn sorted_ranges_respect_backpressure() {
     for (target, order, limit, expected) in [
         (SortTarget::Key, SortOrder::Descend, 0, "9876543210"),
         (SortTarget::Key, SortOrder::Descend, 8, "98765432"),
@@ -187,7 +187,7 @@ fn a_long_key_is_read_with_a_filter_or_a_limit() {
 }
 
 #[test]
-fn a_lease_reports_any_amount_of_keys() {
+fn lease_lists_all_keys_beyond_the_reply_limit() {
     let mut world = world_with(3, 1);
     let (lease, keys) = (LeaseId(7), (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>());
     let mut write = |operation| world.execute(Access::Write, &encode_list(&[operation])).unwrap();

@@ -137,7 +137,7 @@ fn http2_begins_only_after_the_whole_preface() {
 }
 
 #[test]
-fn large_requests_are_refused_while_others_fill_the_memory_for_requests() {
+fn large_requests_are_refused_while_request_memory_is_exhausted() {
     let mut world = World::new();
     world.set_limits(Limits { request_memory_max: MIB, ..Limits::default() });
     world.stalled_requests = Some(Vec::new());

@@ -57,7 +57,7 @@ fn read_with(world: &mut World, token: &str) -> (Caller, Option<ReadMode>) {
 }
 
 #[test]
-fn a_member_that_lags_catches_up_with_a_token_and_a_bad_one_hides_the_certificate() {
+fn recent_token_is_read_linearizably_and_invalid_token_overrides_the_certificate() {
     let world = &mut world();
     let (caller, lookup) = read_with(world, "secret.5");
     assert_eq!((caller.borrowed().user(), lookup), (Some("root"), Some(ReadMode::Leader)));
@@ -92,7 +92,7 @@ fn a_password_needs_a_confidential_connection() {
 }
 
 #[test]
-fn the_compactor_may_compact() {
+fn automatic_compaction_works_with_authentication_enabled() {
     let retention = Retention { store_bytes: 10_000, ..Retention::default() };
     let world = &mut world_with(Gateway::new("http", Limits::default(), 1).with_retention(retention));
     (0..20).for_each(|_| put(world, "k", 840));
@@ -105,7 +105,7 @@ fn the_compactor_may_compact() {
 }
 
 #[test]
-fn idle_calls_of_a_stranger_are_bounded_and_keep_no_user_out() {
+fn idle_unauthenticated_calls_are_capped_and_do_not_lock_out_users() {
     for (scope, calls_max) in [(Scope::Monitoring, 16), (Scope::Full, 1024)] {
         let world = &mut world();
         world.gateway.set_caller(CONNECTION, Caller::from_address(([10, 0, 0, 7], 1).into()));

@@ -292,7 +292,7 @@ fn authorities_of_clients_and_members_must_be_unrelated() {
 }
 
 #[test]
-fn a_member_keeps_the_authority_that_its_own_certificate_needs() {
+fn reload_is_rejected_if_the_new_ca_distrusts_the_member_certificate() {
     let fixture = Fixture::new();
     let files = TlsSettings { peers: Some(PeerRules::default()), ..fixture.files.clone() };
     let mut reloader = Reloader::new(files, Some("localhost:2380"), NOW).unwrap();

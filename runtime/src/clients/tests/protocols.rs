@@ -208,7 +208,7 @@ fn surplus_connection_evicts_one_that_has_become_idle() {
 }
 
 #[test]
-fn a_stream_that_uses_up_the_memory_ends_without_its_connection() {
+fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
     let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
     };
