@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flood_leaves_room_and_the_total_is_bounded() {
+    fn flooding_tenants_leave_room_for_others_within_a_bounded_total() {
         let mut shares = Shares::default();
         let mut fill = |tenant| {
             while shares.has_room(Tenant(tenant), 1024) {

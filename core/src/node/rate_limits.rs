@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_gets_a_burst_and_then_the_rate() {
+    fn rate_limit_allows_a_burst_and_then_throttles() {
         let (mut limits, limit) = (RateLimits::default(), NonZeroU32::new(10).unwrap());
         let mut admitted = |millis, tenant| {
             (0..).take_while(|_| limits.admit(Time::ZERO + Span::millis(millis), Tenant(tenant), limit).is_ok()).count()

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_costly_reads_neither_refuses_nor_delays_another_user() {
+    fn flood_of_costly_reads_does_not_starve_another_user() {
         let (mut ready, options) = (ReadyReads::default(), options(100));
         let of_ada = |tag| Read { caller: crate::Caller::ANONYMOUS.with_user("ada").unwrap(), ..read(2, tag, 10) };
         while ready.push(read(1, 0, 10), &options).is_ok() {}

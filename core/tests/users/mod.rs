@@ -89,7 +89,7 @@ impl World {
 }
 
 #[test]
-fn every_member_gives_the_verdict_of_the_last_change() {
+fn every_member_enforces_the_latest_permissions() {
     let (mut world, mut random) = (World::new(), ChaCha8Rng::seed_from_u64(1));
     let (put, get) = (encode(&[Operation::put(b"k", b"")]).unwrap(), encode(&[Operation::get(b"k")]).unwrap());
     let (session, mut down) = (world.register(N0, "ada"), None);
@@ -116,7 +116,7 @@ fn every_member_gives_the_verdict_of_the_last_change() {
 }
 
 #[test]
-fn a_copy_of_a_pending_write_gets_no_reply_of_another_user() {
+fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
     for is_proposed in [false, true] {
         let mut world = World::new();
         let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
@@ -130,7 +130,7 @@ fn a_copy_of_a_pending_write_gets_no_reply_of_another_user() {
 }
 
 #[test]
-fn the_leader_checks_a_change_that_a_follower_with_old_rights_forwards() {
+fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
     for is_revoked in [false, true] {
         let (mut world, follower) = (World::new(), NodeId(1));
         world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
@@ -163,7 +163,7 @@ fn a_member_enforces_the_limits_of_a_user() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_honours_old_rights_for_a_minute() {
+fn partitioned_member_honours_stale_rights_for_a_minute() {
     let (mut world, follower) = (World::new(), NodeId(1));
     world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
     world.cluster.run_for(Span::secs(1));
@@ -176,7 +176,7 @@ fn a_member_that_is_cut_off_honours_old_rights_for_a_minute() {
 }
 
 #[test]
-fn a_follower_forwards_nothing_for_a_stranger() {
+fn follower_does_not_forward_unauthenticated_requests() {
     let mut world = World::new();
     world.cluster.run_for(Span::secs(1));
     assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::NotLeader { leader: Some(N0) }));

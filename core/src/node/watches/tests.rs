@@ -324,7 +324,7 @@ fn the_watches_of_a_slow_client_take_turns() {
 }
 
 #[test]
-fn a_watch_beyond_the_memory_for_watches_is_refused() {
+fn watch_over_the_memory_limit_is_refused() {
     let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 3 / 2), ..World::new(1) };
     let mut add =
         |tag| world.watches.add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1);
@@ -405,7 +405,7 @@ fn compaction_triggers_progress_notification() {
 }
 
 #[test]
-fn a_user_who_fills_the_memory_for_watches_neither_refuses_nor_delays_another() {
+fn user_who_exhausts_watch_memory_does_not_starve_another_user() {
     let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 1000), ..World::new(1) };
     let mut add = |user, tag| {
         let caller = Caller::ANONYMOUS.with_user(user).unwrap();

@@ -195,7 +195,7 @@ fn command_expires_after_three_quarters_of_its_timeout() {
 }
 
 #[test]
-fn retry_keeps_the_queue_position_and_brings_its_own_deadline() {
+fn retry_keeps_the_queue_position_and_updates_the_deadline() {
     let mut test = Fixture::new([until(400, write(1, KIB)), write(2, KIB)]);
     let retry = of_other_connection(write(1, KIB));
     assert_eq!(test.backlog.replace_with_retry(key(1), &retry), Some(write(1, KIB).waiter));
@@ -224,7 +224,7 @@ fn four_batches_fill_the_send_window() {
 }
 
 #[test]
-fn a_flood_neither_refuses_nor_delays_another_user() {
+fn flood_of_writes_does_not_starve_another_user() {
     let of_ada = |request| Request { caller: Caller::ANONYMOUS.with_user("ada").unwrap(), ..request };
     let mut test = Fixture::new((1..=1000).map(|sequence| write(sequence, KIB)));
     test.options.queue_max = 1000;

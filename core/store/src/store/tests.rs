@@ -464,7 +464,7 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
 }
 
 #[test]
-fn large_requests_attach_any_amount_of_keys_to_a_lease_and_their_deletions_come_in_fragments() {
+fn large_requests_lift_the_lease_key_limit_and_deletion_events_are_fragmented() {
     let mut harness = Harness::default();
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     for key in (0..200).map(|key| vec![key; 100_000]) {
@@ -489,7 +489,7 @@ fn large_requests_attach_any_amount_of_keys_to_a_lease_and_their_deletions_come_
 }
 
 #[test]
-fn the_keys_at_which_ranges_continue_are_limited_in_their_sum() {
+fn total_size_of_continuation_keys_is_limited() {
     let mut harness = Harness::default();
     harness.run(&[put(b"a", b""), put(&[b'b'; 1 << 20], b"")]);
     let first = Operation::Range(Range { limit: 1, ..Range::new(Keys::ALL) });

@@ -86,7 +86,7 @@ const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(1 << 20) };
 
 #[test]
-fn below_the_level_the_reply_is_that_of_an_older_program() {
+fn auth_request_before_upgrade_fails_as_in_older_versions() {
     let mut it = Harness { store: Store::default(), index: 0, now: Time::ZERO };
     let (request, hash) = (AuthRequest::AddRole { name: "r" }.to_bytes(), it.store.fingerprint());
     assert!(it.store.check(Access::Write, &request).is_err());
@@ -97,7 +97,7 @@ fn below_the_level_the_reply_is_that_of_an_older_program() {
 }
 
 #[test]
-fn root_stays_while_authentication_is_on() {
+fn root_cannot_be_removed_while_authentication_is_enabled() {
     let mut it = Harness::new();
     let revoke = AuthRequest::RevokeRole { user: "root", role: "root" };
     for request in [AuthRequest::DeleteUser { name: "root" }, AuthRequest::DeleteRole { name: "root" }, revoke] {
@@ -109,7 +109,7 @@ fn root_stays_while_authentication_is_on() {
 }
 
 #[test]
-fn a_login_ends_with_its_password() {
+fn password_change_invalidates_logins_and_tokens() {
     let mut it = Harness::new();
     let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
     let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(Right::User));
@@ -430,7 +430,7 @@ fn a_quota_refuses_only_growth_below_its_prefix() {
 }
 
 #[test]
-fn the_limit_of_a_user_counts_before_that_of_his_role() {
+fn user_limit_overrides_role_limit() {
     let mut it = Harness::new();
     let limit = |it: &mut Harness, subject, leases: u32| {
         let limits = UserLimits { leases: leases.try_into().ok(), ..UserLimits::default() };
@@ -451,7 +451,7 @@ fn the_limit_of_a_user_counts_before_that_of_his_role() {
 }
 
 #[test]
-fn a_full_store_looks_at_no_key_for_a_caller_without_the_right() {
+fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
     let mut it = Harness::new();
     let put = encode_list(&[Operation::put(b"secret", &[0; 999])]);
     it.send(&user("root"), &encode_list(&[Operation::put(b"secret", b"")])).unwrap();
@@ -462,7 +462,7 @@ fn a_full_store_looks_at_no_key_for_a_caller_without_the_right() {
 }
 
 #[test]
-fn the_estimate_of_a_request_visits_no_more_keys_than_its_execution_may() {
+fn cost_estimate_respects_the_key_visit_limit() {
     let mut it = Harness::new();
     (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
     it.store.work_limits.request_keys = 100;
@@ -474,7 +474,7 @@ fn the_estimate_of_a_request_visits_no_more_keys_than_its_execution_may() {
 }
 
 #[test]
-fn sorting_long_values_counts_against_the_keys_of_a_request() {
+fn sorting_long_values_counts_against_the_key_visit_limit() {
     let mut it = Harness::new();
     it.permit("ada", b"a", b"z", Allow::ReadWrite);
     assert_eq!(it.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
