@@ -125,7 +125,7 @@ fn promtool_accepts_metrics_and_rules() {
 
 /// Alerts select series by name and labels, so both must be spelled as in etcd.
 #[test]
-fn series_with_the_names_of_etcd_exist_in_etcd() {
+fn etcd_compatible_series_exist_in_etcd() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     for path in ["kv/put", "lease/keepalive", "lease/revoke", "maintenance/snapshot"] {

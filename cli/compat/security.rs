@@ -123,7 +123,7 @@ fn use_kubernetes(tls: &Path) {
 }
 
 #[test]
-fn six_commands_protect_a_cluster_and_all_clients_work_there() {
+fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
     let [certificates, users, clients, more_users] = blocks(PAGE, "sh");
     let commands = format!("{certificates}{users}");
     assert!(commands.lines().count() <= 6 && !commands.contains([';', '&', '|']), "{commands}");
@@ -151,7 +151,7 @@ fn six_commands_protect_a_cluster_and_all_clients_work_there() {
 
 /// Also the positive control for the packet capture, which must find a secret sent in plaintext.
 #[test]
-fn a_trusted_network_carries_passwords_if_both_sides_say_so() {
+fn plaintext_passwords_need_client_and_server_opt_in() {
     let mut site = Site::new();
     site.run("printf '[tls]\\ninsecure = true\\n' >> ios.toml");
     site.start_members("ios.toml");

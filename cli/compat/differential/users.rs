@@ -286,7 +286,7 @@ impl Comparison {
 }
 
 #[test]
-fn the_verdicts_of_ios_and_etcd_differ_only_in_the_listed_ways() {
+fn authorization_differs_from_etcd_only_as_documented() {
     let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 1000), env_number("IOS_DIFFERENTIAL_SEED", 1));
     let (mut comparison, _servers) = Comparison::start(seed);
     comparison.turn_on_authentication();

@@ -457,7 +457,7 @@ fn cluster_set_accepts_the_same_values_as_the_file() {
 }
 
 #[test]
-fn tls_paths_are_those_of_the_member_and_begin_at_the_file() {
+fn tls_paths_expand_the_member_id_and_are_relative_to_the_config_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     std::fs::write(path("ios.toml"), format!("{EVERY_KEY}{MEMBERS}")).unwrap();

@@ -136,7 +136,7 @@ fn migration_page_import_works() {
 }
 
 #[test]
-fn an_import_keeps_to_the_limit_of_the_member_and_names_a_key_beyond_it() {
+fn import_respects_the_request_limit_and_reports_an_oversized_key() {
     let (from, to) = (cluster(), Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n"));
     to.leader();
     let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();

@@ -60,7 +60,7 @@ fn calls_are_counted_by_method_and_code() {
 }
 
 #[test]
-fn writes_move_the_metrics_of_log_disk_and_size() {
+fn writes_update_log_disk_and_size_metrics() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 50000\nsnapshot_interval = 5");
     cluster.leader();
     let value = |name| value(&cluster, 0, name, "");
@@ -79,7 +79,7 @@ fn writes_move_the_metrics_of_log_disk_and_size() {
 }
 
 #[test]
-fn the_loss_of_members_moves_the_metrics_of_leaders_and_peers() {
+fn member_failures_update_leader_and_peer_metrics() {
     // A long election timeout, so that the last write reaches the leader before it steps down, even on a busy machine.
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = '2s'");
     let old = cluster.leader();

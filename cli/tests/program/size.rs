@@ -88,7 +88,7 @@ fn revisions_are_compacted_after_history_time() {
 }
 
 #[test]
-fn a_member_that_returns_fetches_evicted_batches_and_serves_a_long_range_as_json() {
+fn rejoining_member_fetches_evicted_batches_and_serves_a_long_range_as_json() {
     let mut cluster = Cluster::start(3, "[node]\nmemory = \"128MiB\"\n");
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -121,7 +121,7 @@ fn the_limits_of_requests_can_be_raised() {
 }
 
 #[test]
-fn a_value_above_the_default_limit_is_exported_and_imported_where_it_is_allowed() {
+fn large_value_is_exported_and_imported_with_a_raised_limit() {
     let start = |settings| {
         let cluster = Cluster::start(1, settings);
         cluster.leader();
@@ -145,7 +145,7 @@ fn a_value_above_the_default_limit_is_exported_and_imported_where_it_is_allowed(
 }
 
 #[test]
-fn a_file_with_a_value_above_a_lowered_limit_changes_nothing() {
+fn import_with_an_oversized_value_writes_nothing() {
     let (default, lowered) = (Cluster::start(1, ""), Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n"));
     default.leader();
     lowered.leader();

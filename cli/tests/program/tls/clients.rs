@@ -24,7 +24,7 @@ fn native() -> Protocol {
 }
 
 #[test]
-fn every_address_serves_every_protocol_only_with_a_good_certificate() {
+fn all_client_ports_and_protocols_require_a_valid_certificate() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
     run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls init --dir tls/other");
@@ -71,7 +71,7 @@ fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
 }
 
 #[test]
-fn plain_clients_are_served_and_counted_until_tls_is_required() {
+fn plaintext_clients_are_served_and_counted_until_tls_is_required() {
     for (mode, scheme) in [("accept", "http"), ("prefer", "https")] {
         let mut cluster = Cluster::prepare(1, "");
         secure(&mut cluster);
@@ -106,7 +106,7 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
 }
 
 #[test]
-fn commands_verify_the_member_and_say_what_is_missing() {
+fn commands_verify_the_server_certificate_and_explain_tls_errors() {
     let mut cluster = Cluster::prepare(1, "");
     write_certificates(cluster.root.path(), vec![cluster.addresses[0].to_string()]);
     let root = cluster.root.path().display().to_string();
@@ -137,7 +137,7 @@ fn commands_verify_the_member_and_say_what_is_missing() {
 }
 
 #[test]
-fn a_member_listens_beyond_loopback_only_with_tls_or_if_told_so() {
+fn non_loopback_listener_needs_tls_or_insecure_opt_in() {
     for variable in ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD"] {
         let mut cluster = Cluster::prepare(1, "");
         let everywhere = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap();

@@ -14,7 +14,7 @@ use std::{
 };
 
 #[test]
-fn only_a_good_certificate_for_the_host_of_a_member_makes_a_link() {
+fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(2);
@@ -48,7 +48,7 @@ fn only_a_good_certificate_for_the_host_of_a_member_makes_a_link() {
 }
 
 #[test]
-fn a_member_refuses_the_wrong_host_at_the_address_that_it_dials() {
+fn dialer_rejects_a_certificate_for_the_wrong_host() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
     // n0 has the certificate of n1, and cannot connect to n1, so only the dialer's check is tested.
@@ -96,7 +96,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
 }
 
 #[test]
-fn one_authority_for_members_and_clients_needs_the_names_of_the_members() {
+fn shared_ca_for_peers_and_clients_requires_peer_names() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
     for (name, id) in [("m0", 0), ("m1", 1), ("client", 1)] {
@@ -112,7 +112,7 @@ fn one_authority_for_members_and_clients_needs_the_names_of_the_members() {
 }
 
 #[test]
-fn automatic_replacement_needs_a_certificate_for_asking_the_others() {
+fn automatic_replacement_needs_a_client_certificate() {
     let mut cluster = Cluster::prepare(1, "[node]\nreplace = 'auto'\n");
     secure(&mut cluster);
     cluster.start_member_with_setup(0, "unset IOS_CERT IOS_CERT_KEY");
@@ -120,7 +120,7 @@ fn automatic_replacement_needs_a_certificate_for_asking_the_others() {
 }
 
 #[test]
-fn handshakes_that_never_end_are_closed_and_keep_nobody_out() {
+fn stalled_handshakes_are_closed_and_do_not_block_others() {
     let mut cluster = start_secure(2, "");
     cluster.kill(1);
     let begin = |address| {

@@ -25,7 +25,7 @@ use std::{
 };
 
 #[test]
-fn commands_and_rust_clients_keep_tls_on_their_way_from_a_follower_to_the_leader() {
+fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
     // Slow elections, because a leadership transfer must finish within one election timeout.
     let mut cluster = start_secure(3, SLOW_ELECTIONS);
     let follower = format!("https://{}", cluster.client_address((cluster.leader() + 1) % 3));
@@ -62,7 +62,7 @@ fn commands_and_rust_clients_keep_tls_on_their_way_from_a_follower_to_the_leader
 }
 
 #[test]
-fn dev_prints_the_variables_with_which_its_tls_works() {
+fn dev_prints_working_tls_environment_variables() {
     let dev = Dev::start(&["--tls", "-n", "2"]);
     let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  ")).unwrap();
     let put = format!("{} put a 1 --timeout 15s --endpoints 127.0.0.1:{}", crate::fixture::IOS, dev.port);
@@ -102,7 +102,7 @@ fn is_value_seen(has_tls: bool) -> [bool; 2] {
 }
 
 #[test]
-fn a_capture_of_all_traffic_lacks_a_written_value() {
+fn tls_hides_values_from_a_traffic_capture() {
     assert_eq!((is_value_seen(false), is_value_seen(true)), ([true; 2], [false; 2]));
 }
 
@@ -166,7 +166,7 @@ impl Load {
 
 /// Follows the steps in `docs/security.md`.
 #[test]
-fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_authorities() {
+fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     let mut cluster = Cluster::start(3, "");
     let restart_with = |cluster: &mut Cluster, load: &Load, mode: &str| {
         for id in 0..3 {
@@ -210,7 +210,7 @@ fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_aut
 }
 
 #[test]
-fn doctor_finds_what_a_stranger_could_use() {
+fn doctor_reports_insecure_settings() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
     cluster.start_member(0);

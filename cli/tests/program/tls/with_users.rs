@@ -30,7 +30,7 @@ fn assert_prints(cluster: &Cluster, line: &str, expected: &str) {
 }
 
 #[test]
-fn the_user_is_that_of_the_password_or_else_that_of_the_certificate() {
+fn password_takes_precedence_over_client_certificate() {
     let mut cluster = start_secure(1, "");
     let users = "ios user add ada --prefix a --no-password; ios user add bob --prefix b";
     run_as_root(&cluster, &format!("{TURN_ON}; {users}; ios tls issue ada; ios tls issue nobody"));
@@ -57,7 +57,7 @@ fn the_user_is_that_of_the_password_or_else_that_of_the_certificate() {
 }
 
 #[test]
-fn the_certificate_of_a_member_is_not_that_of_a_user_with_its_name() {
+fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
     ["m0", "other"].into_iter().for_each(|name| mint(&cluster, "ca", name, 0, |_| ()));
@@ -120,7 +120,7 @@ fn automatic_replacement_needs_an_operator() {
 }
 
 #[test]
-fn a_member_that_refuses_the_user_is_not_taken_for_a_stopped_one() {
+fn member_that_denies_access_is_not_treated_as_stopped() {
     let mut cluster = start_protected("");
     cluster.kill(0);
     cluster.leader();
@@ -156,7 +156,7 @@ fn a_recovered_cluster_keeps_its_users() {
 }
 
 #[test]
-fn dev_starts_again_with_authentication_on() {
+fn dev_restarts_with_authentication_enabled() {
     for (options, ready) in [(&["--tls"][..], "ready: n0 leads"), (&[], "ready: authentication is on")] {
         let directory = tempfile::tempdir().unwrap();
         let options = [&["-n", "1", "--data", directory.path().to_str().unwrap()], options].concat();

@@ -233,7 +233,7 @@ fn every_native_request_checks_its_caller() {
 }
 
 #[test]
-fn sessions_have_owners_and_a_watch_ends_with_its_right() {
+fn sessions_have_owners_and_revocation_cancels_a_watch() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), Some(login));
     let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));

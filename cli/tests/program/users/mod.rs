@@ -63,7 +63,7 @@ fn token(address: SocketAddr, user: &str) -> String {
 }
 
 #[test]
-fn the_transcript_of_the_page_matches() {
+fn documented_transcript_matches_the_output() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let (script, expected) = script(&transcript(include_str!("../../../../docs/users.md")));
@@ -97,7 +97,7 @@ fn a_rust_client_has_the_rights_of_its_user() {
 }
 
 #[test]
-fn built_in_roles_suffice_and_no_file_has_a_secret() {
+fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
     let (mut cluster, leader) = protected(3);
     let backup = cluster.root.path().join("backup").display().to_string();
     let secret = token(cluster.etcd_address(leader), "eve")[..32].to_owned();
@@ -163,7 +163,7 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
 }
 
 #[test]
-fn a_restored_cluster_keeps_users_and_no_tokens() {
+fn restored_cluster_keeps_users_but_drops_tokens() {
     let (cluster, leader) = protected(1);
     let (backup, token) = (cluster.root.path().join("backup"), token(cluster.etcd_address(leader), "root"));
     as_root(&cluster, &["backup", backup.to_str().unwrap()]);
@@ -179,7 +179,7 @@ fn a_restored_cluster_keeps_users_and_no_tokens() {
 }
 
 #[test]
-fn a_new_disk_joins_as_an_operator() {
+fn new_disk_joins_with_operator_credentials() {
     let (mut cluster, leader) = protected(3);
     as_root(&cluster, &["user", "add", "ops", "--role", "ios:operator"]);
     let (lost, endpoint) = ((leader + 1) % 3, cluster.client_address(leader).to_string());
@@ -196,7 +196,7 @@ fn a_new_disk_joins_as_an_operator() {
 }
 
 #[test]
-fn a_client_waits_for_its_rate_limit_and_names_it_at_its_timeout() {
+fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
     let (cluster, _) = protected(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     as_root(&cluster, &["user", "limit", "ada", "--requests", "1"]);
