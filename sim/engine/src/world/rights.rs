@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_an_answer_without_the_right_and_a_denial_with_it() {
+    fn detects_unauthorized_answer_and_wrongful_denial() {
         let (get, payload, revision) = (encode(&[Operation::get(b"k0")]).unwrap(), Bytes::new(), Revision(1));
         let (session, sequence) = (SESSION, Sequence(1));
         for (body, answer) in [

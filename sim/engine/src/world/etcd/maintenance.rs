@@ -86,9 +86,9 @@ impl World {
     /// Lets the first etcd client promote or remove one of these members. Returns false if the operator has to request
     /// the change instead.
     pub(in crate::world) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
-        let is_able = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
+        let can_use_etcd = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
         let Some(node) = add.iter().chain(remove.iter()).next() else { return false };
-        if !is_able || self.clients[0].paused || !self.choose.chance(875_000, Stream::Etcd, &[self.now().0, 0]) {
+        if !can_use_etcd || self.clients[0].paused || !self.choose.chance(875_000, Stream::Etcd, &[self.now().0, 0]) {
             return false;
         }
         let id = u64::from(node.0) + 1;
