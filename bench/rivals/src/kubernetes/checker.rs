@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_and_a_missing_previous_entry_are_wrong() {
+    fn wrong_key_and_missing_prev_kv_are_detected() {
         assert_eq!(
             check(&[update(11, "b"), Event { prev_kv: None, ..update(12, "a") }, update(13, "a")]),
             [0, 0, 0, 2]
