@@ -7,6 +7,7 @@ use super::decode;
 use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
+    limits::SMALL_REQUEST_BYTES,
 };
 use iosdb_core::Span;
 use prost::Message;
@@ -62,7 +63,12 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
-    let request: HealthCheckRequest = decode(call.request().await?)?;
+    let message = call.request().await?;
+    // This call needs no user and never ends, so it must not occupy the memory for large requests.
+    if message.len() > SMALL_REQUEST_BYTES {
+        return Err(error::REQUEST_TOO_LARGE);
+    }
+    let request: HealthCheckRequest = decode(message)?;
     let mut last_status = None;
     loop {
         let response = status(call, &request.service).await;

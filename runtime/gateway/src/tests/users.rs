@@ -7,6 +7,7 @@ use crate::{
         etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
         v3electionpb::LeaderRequest,
     },
+    services::health::HealthCheckRequest,
 };
 use iosdb_core::{
     Caller, Principal, Span, USERS_LEVEL,
@@ -132,13 +133,9 @@ fn the_monitoring_address_allows_few_streams() {
 #[test]
 fn the_request_of_an_open_stream_counts_as_memory() {
     let name = LeaderRequest { name: vec![b'n'; 100_000].into() }.encode_to_vec();
-    // All three have their name or key in the first field, a watch one level down.
+    // Both have their name or key in the first field, a watch one level down.
     let nested = LeaderRequest { name: name.clone().into() }.encode_to_vec();
-    for (path, request) in [
-        ("/grpc.health.v1.Health/Watch", &name),
-        ("/v3electionpb.Election/Observe", &name),
-        ("/etcdserverpb.Watch/Watch", &nested),
-    ] {
+    for (path, request) in [("/v3electionpb.Election/Observe", &name), ("/etcdserverpb.Watch/Watch", &nested)] {
         let world = &mut World::new();
         let mut call = world.open(path, &[]);
         call.send_encoded(request);
@@ -161,4 +158,13 @@ fn the_user_of_a_certificate_is_looked_up_once_for_each_change_of_users() {
         world.execute(Access::Write, &AuthRequest::AddRole { name }.to_bytes()).unwrap();
     }
     assert_eq!(checked_users(world), ["ada"; 2]);
+}
+
+#[test]
+fn a_health_watch_with_a_large_request_is_refused() {
+    let world = &mut World::new();
+    let mut call = world.open("/grpc.health.v1.Health/Watch", &[]);
+    call.send_encoded(&HealthCheckRequest { service: "n".repeat(100_000) }.encode_to_vec());
+    world.run();
+    assert!(world.gateway.memory() < 100_000);
 }
