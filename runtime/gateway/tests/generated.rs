@@ -3,24 +3,31 @@
 
 use std::{fs, path::Path};
 
-const FILES: [&str; 4] = [
+const ETCD_FILES: [&str; 4] = [
     "etcd/api/etcdserverpb/rpc.proto",
     "etcd/api/mvccpb/kv.proto",
     "etcd/server/etcdserver/api/v3election/v3electionpb/v3election.proto",
     "etcd/server/etcdserver/api/v3lock/v3lockpb/v3lock.proto",
 ];
 /// The packages for which code is generated. The other packages contain only annotations.
-const PACKAGES: [&str; 5] = ["authpb", "etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
+const PACKAGES: [&str; 6] = ["authpb", "etcdserverpb", "iospb", "mvccpb", "v3electionpb", "v3lockpb"];
 
 fn header(package: &str) -> String {
     format!("//! Generated from the definitions of `{package}` in `runtime/gateway/proto`.\n\n")
+}
+
+fn files(root: &Path) -> Vec<String> {
+    let own = fs::read_dir(root.join("proto/ios")).expect("the folder exists");
+    let mut own: Vec<String> = own.map(|file| format!("ios/{}", file.unwrap().file_name().display())).collect();
+    own.sort();
+    ETCD_FILES.into_iter().map(str::to_owned).chain(own).collect()
 }
 
 #[test]
 fn generated_messages_match_their_definitions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
-    compiler.include_imports(true).open_files(FILES).expect("the definitions are valid");
+    compiler.include_imports(true).open_files(files(root)).expect("the definitions are valid");
     let definitions = compiler.file_descriptor_set();
     let mut config = prost_build::Config::new();
     config.bytes(["."]).disable_comments(["."]).btree_map(["."]);

@@ -22,7 +22,7 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const FORBIDDEN: &str = "etcdserver: permission denied";
 /// The methods of etcd that every user may call.
-const FOR_USERS: [&str; 5] = ["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus"];
+const FOR_USERS: &[&str] = &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "WhoAmI"];
 
 /// A length-delimited field of a protobuf message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
@@ -78,6 +78,8 @@ fn json_paths() -> Vec<(String, String)> {
         "server/etcdserver/api/v3election/v3electionpb/v3election",
     ];
     let definitions = files.map(|file| pages::read(&format!("runtime/gateway/proto/etcd/{file}.proto"))).concat();
+    let own = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../runtime/gateway/proto/ios")).unwrap();
+    let definitions = own.fold(definitions, |all, file| all + &std::fs::read_to_string(file.unwrap().path()).unwrap());
     let path_of = |text: &str| {
         let (name, rest) = text.split_once('(')?;
         let is_served = METHODS.iter().any(|path| name_of(path) == name.trim());

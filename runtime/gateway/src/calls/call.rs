@@ -48,6 +48,10 @@ impl Call {
         self.shared.borrow().now
     }
 
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// Reads the status of this member, as of the current turn of the gateway.
     pub fn with_member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
         read(self.shared.borrow().member.as_ref().expect("calls start only after the member has started"))

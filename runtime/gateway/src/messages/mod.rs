@@ -1,4 +1,4 @@
-//! The messages of etcd, generated from the definitions in `runtime/gateway/proto`.
+//! The messages of etcd and of Ios, generated from the definitions in `runtime/gateway/proto`.
 //!
 //! `UPDATE_EXPECT=1 cargo test -p iosdb-gateway --test generated` writes them again.
 
@@ -6,6 +6,8 @@
 pub mod authpb;
 #[rustfmt::skip]
 pub mod etcdserverpb;
+#[rustfmt::skip]
+pub mod iospb;
 #[rustfmt::skip]
 pub mod mvccpb;
 #[rustfmt::skip]

@@ -1,10 +1,11 @@
-//! The services of etcd: one function for each method.
+//! The services of etcd, and those that Ios adds: one function for each method.
 
 mod alarms;
 mod auth;
 mod cluster;
 mod elections;
 pub(crate) mod health;
+mod identity;
 mod kv;
 mod leases;
 mod locks;
@@ -90,6 +91,7 @@ methods! {
     "/v3electionpb.Election/Resign": STORE => unary(elections::resign),
     // The simulator calls all methods above this line.
     "/etcdserverpb.Auth/Authenticate": ANYONE => unary(auth::authenticate),
+    "/iospb.Identity/WhoAmI": USER => unary(identity::who_am_i),
     "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
     "/etcdserverpb.Auth/UserAdd": ROOT => unary(auth::add_user),
     "/etcdserverpb.Auth/UserGet": STORE => unary(auth::user),

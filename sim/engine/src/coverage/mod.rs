@@ -196,9 +196,15 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// Excludes the user management methods at the end of the gateway's table: the simulated administrator is a native
-/// client, and never calls them.
-const CALLED_METHODS: usize = METHODS.len() - 14;
+/// Excludes the methods after `Authenticate` in the gateway's table: the simulated administrator is a native client,
+/// and never calls them.
+const CALLED_METHODS: usize = {
+    let mut position = 0;
+    while !matches!(METHODS[position].as_bytes(), b"/etcdserverpb.Auth/Authenticate") {
+        position += 1;
+    }
+    position + 1
+};
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();
