@@ -128,16 +128,30 @@ impl Call {
     /// Counts a request toward the call's memory until the call ends. Fails if there is no room for it.
     pub fn hold(&self, bytes: usize) -> Result<(), Error> {
         if bytes > SMALL_REQUEST_BYTES {
-            let (limit, tenant) = (self.limits().request_memory_max, self.inbox.borrow().tenant);
-            let holds_much = self.shared.borrow().request_bytes.of(tenant) > limit / GUARANTEED_SHARE_DIVISOR;
-            if holds_much && self.inbox.borrow().memory.total() > limit {
+            if self.inbox.borrow().memory.total() > self.limits().request_memory_max && !self.is_within_share() {
                 return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
             }
             self.charge_memory(bytes);
-            self.inbox.borrow_mut().request_bytes += bytes;
-            self.shared.borrow_mut().request_bytes.add(tenant, bytes);
+            self.charge_tenant(bytes);
         }
         Ok(())
+    }
+
+    /// Whether the tenant may reserve memory although it is full. That protects it from the heaviest tenant. All others
+    /// together stay within the limit, so many tenants cannot add up their shares.
+    fn is_within_share(&self) -> bool {
+        let (limit, reserved) = (self.limits().request_memory_max, &self.shared.borrow().reserved_bytes);
+        reserved.of(self.inbox.borrow().tenant) <= limit / GUARANTEED_SHARE_DIVISOR
+            && reserved.total() - reserved.largest().map_or(0, |(_, bytes)| bytes) <= limit
+    }
+
+    /// Counts `bytes` against the share of the tenant until the call ends.
+    fn charge_tenant(&self, bytes: usize) {
+        if bytes > 0 {
+            let mut inbox = self.inbox.borrow_mut();
+            inbox.reserved_bytes += bytes;
+            self.shared.borrow_mut().reserved_bytes.add(inbox.tenant, bytes);
+        }
     }
 
     /// The next event, or [`CallEvent::Timeout`] at `deadline`.
@@ -270,9 +284,10 @@ impl Call {
             let others = memory.total() - memory.bytes;
             memory.bytes <= SMALL_REQUEST_BYTES && others > 0 && others + bytes > limits.request_memory_max
         };
-        while bytes <= limits.reply_bytes_max && must_wait() && self.now() < deadline {
+        while bytes <= limits.reply_bytes_max && must_wait() && !self.is_within_share() && self.now() < deadline {
             self.sleep(MEMORY_POLL_INTERVAL).await;
         }
+        self.charge_tenant(bytes);
         self.charge_reply(bytes)
     }
 

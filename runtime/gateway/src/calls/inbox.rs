@@ -94,8 +94,8 @@ pub(super) struct Inbox {
     events: VecDeque<CallEvent>,
     pub completions: Vec<(RequestId, Completion)>,
     pub memory: Memory,
-    /// The part of `memory` that large requests hold.
-    pub request_bytes: usize,
+    /// The part of `memory` that counts against the share of the tenant.
+    pub reserved_bytes: usize,
     /// Bytes of the messages among `events`.
     pub message_bytes: usize,
     /// Number of messages that have arrived.

@@ -274,10 +274,10 @@ impl Calls {
         self.leader_required_count -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         let has_watch_connection = task.inbox.borrow().has_watch_connection;
-        let Inbox { tenant, request_bytes, .. } = *task.inbox.borrow();
+        let Inbox { tenant, reserved_bytes, .. } = *task.inbox.borrow();
         self.shared.borrow_mut().calls.subtract(tenant, 1);
-        if request_bytes > 0 {
-            self.shared.borrow_mut().request_bytes.subtract(tenant, request_bytes);
+        if reserved_bytes > 0 {
+            self.shared.borrow_mut().reserved_bytes.subtract(tenant, reserved_bytes);
         }
         // Dropping the future may submit requests, so `self.shared` must not be borrowed here.
         drop(task);

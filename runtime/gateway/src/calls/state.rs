@@ -55,8 +55,8 @@ pub(super) struct Shared {
     pub reached_limits: ReachedLimits,
     /// The number of calls of each tenant.
     pub calls: Shares,
-    /// The bytes of the large requests that the calls of each tenant hold.
-    pub request_bytes: Shares,
+    /// The bytes that the calls of each tenant have reserved for large requests and replies.
+    pub reserved_bytes: Shares,
     /// The time that each tenant has taken for decoding JSON.
     pub decoding: TokenBuckets,
     pub sessions: Sessions,
@@ -83,7 +83,7 @@ impl Shared {
             sessions: Sessions::new(limits, reached_limits.clone(), seed),
             reached_limits,
             calls: Shares::default(),
-            request_bytes: Shares::default(),
+            reserved_bytes: Shares::default(),
             decoding: TokenBuckets::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),

@@ -211,23 +211,65 @@ fn long_ranges_wait_for_memory_instead_of_holding_pages() {
     }
 }
 
-#[test]
-fn sorted_ranges_wait_for_memory_for_their_keys() {
+/// 100,000 keys, and two permits for long replies, but only enough memory for the keys of one sorted reply (10 MB).
+fn world_with_memory_for_one_sorted_range() -> World {
     let mut world = World::new();
     let keys: Vec<_> = (0..100_000).map(|number| format!("k{number:05}")).collect();
     for keys in keys.chunks(10_000) {
         let puts: Vec<_> = keys.iter().map(|key| Operation::put(key.as_bytes(), &[0; 20])).collect();
         world.execute(Access::Write, &encode_list(&puts)).unwrap();
     }
-    // There are two permits for long replies, but only enough memory for one reply's keys (10 MB).
     world.reconnect_with(Limits { request_memory_max: 12 * MIB, ..Limits::default() });
+    world
+}
+
+#[test]
+fn a_sorted_range_does_not_wait_for_that_of_another_user() {
+    let mut world = world_with_memory_for_one_sorted_range();
+    let sorted = RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() };
+    let mut unread = world.open("/etcdserverpb.KV/Range", &[]);
+    unread.send(&sorted);
+    world.run();
+    world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user("ada").unwrap());
+    assert_eq!(world.call::<RangeResponse>("/etcdserverpb.KV/Range", &sorted).unwrap().kvs.len(), 100_000);
+}
+
+#[test]
+fn guaranteed_shares_of_many_users_have_a_bounded_sum() {
+    let mut world = World::new();
+    world.set_limits(Limits { request_memory_max: 25_000, ..Limits::default() });
+    world.stalled_requests = Some(Vec::new());
+    let calls: Vec<_> = (0..20)
+        .map(|user| {
+            world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user(&format!("user{user}")).unwrap());
+            let mut call = world.open("/etcdserverpb.KV/Range", &[]);
+            // An unknown field pads the message, so that the request to the store is small.
+            call.send(&Padded { key: "a".into(), padding: vec![0; 10_000] });
+            assert_eq!(call.next::<RangeResponse>(&mut world), None);
+            call
+        })
+        .collect();
+    assert_eq!(calls.iter().filter(|call| call.failure().is_none()).count(), 4);
+}
+
+#[derive(prost::Message)]
+struct Padded {
+    #[prost(string, tag = 1)]
+    key: String,
+    #[prost(bytes = "vec", tag = 100)]
+    padding: Vec<u8>,
+}
+
+#[test]
+fn sorted_ranges_wait_for_memory_for_their_keys() {
+    let mut world = world_with_memory_for_one_sorted_range();
     let mut calls = [(); 2].map(|()| world.open("/etcdserverpb.KV/Range", &[]));
     calls.iter_mut().for_each(|call| call.send(&RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() }));
     calls.iter_mut().for_each(|call| call.close());
     world.run();
     assert!(world.gateway.memory() < 14 * MIB, "{}", world.gateway.memory());
     for call in &mut calls {
-        assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), keys.len());
+        assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), 100_000);
         world.wait(Span::millis(100));
     }
 }
