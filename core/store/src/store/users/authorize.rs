@@ -21,10 +21,6 @@ use iosdb_core::{
     rights::{Action, Denial, Right},
 };
 
-/// The check of an interval may visit every permission of a user with several roles. So after this many intervals in
-/// one request, the roles are merged.
-const MERGE_AFTER: usize = 16;
-
 impl Users {
     /// The user of a caller, or `None` for a member.
     pub(super) fn user_of<'c>(&self, caller: CallerRef<'c>) -> Result<Option<(&'c str, &User)>, Denial> {
@@ -79,8 +75,8 @@ impl Store {
             return Ok(true);
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
-        let (checked_intervals, merged, checked_leases) = Default::default();
-        let mut check = Check { store: self, name, user, roles, checked_intervals, merged, checked_leases };
+        let (hops, merged, checked_leases) = Default::default();
+        let mut check = Check { store: self, name, user, roles, hops, merged, checked_leases };
         Ok(match action {
             Action::Request(request) => check.all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.reads(watch.keys)),
@@ -106,7 +102,8 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    checked_intervals: Cell<usize>,
+    /// How often a range has continued in the interval of another role.
+    hops: Cell<usize>,
     merged: OnceCell<Role>,
     /// The leases whose keys are all writable. A request may name each of them many times.
     checked_leases: BTreeSet<LeaseId>,
@@ -182,14 +179,13 @@ impl<'s> Check<'s> {
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
-        if self.roles.len() > 1
-            && !matches!(keys, Keys::One(_))
-            && self.checked_intervals.replace(self.checked_intervals.get() + 1) >= MERGE_AFTER
-        {
+        // One range may pass through all permissions. The roles are merged once that has cost as much as merging does.
+        let hops = self.hops.get();
+        if hops > 0 && hops > self.roles.iter().map(|role| role.permissions.len()).sum() {
             let merge = || Role::from(self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>());
-            return covers([intervals(self.merged.get_or_init(merge))].into_iter(), keys);
+            return covers([intervals(self.merged.get_or_init(merge))].into_iter(), keys, &self.hops);
         }
-        covers(self.roles.iter().map(|role| intervals(role)), keys)
+        covers(self.roles.iter().map(|role| intervals(role)), keys, &self.hops)
     }
 
     /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, that needs write permission

@@ -5,6 +5,7 @@ use crate::{
     auth::{Allow, Permission},
 };
 use alloc::vec::Vec;
+use core::cell::Cell;
 use iosdb_core::service::KeyRange;
 use serde::{Deserialize, Serialize};
 
@@ -55,8 +56,13 @@ impl Intervals {
     }
 }
 
-/// Whether each of `keys` is in an interval of some role. An empty interval counts as its first key.
-pub(super) fn covers<'r>(roles: impl Iterator<Item = &'r Intervals> + Clone, keys: Keys<'_>) -> bool {
+/// Whether each of `keys` is in an interval of some role. An empty interval counts as its first key. Adds to `hops`
+/// for each interval that ends within `keys`.
+pub(super) fn covers<'r>(
+    roles: impl Iterator<Item = &'r Intervals> + Clone,
+    keys: Keys<'_>,
+    hops: &Cell<usize>,
+) -> bool {
     let mut from = keys.first();
     // The loop terminates: `from` strictly increases, so each interval is found at most once.
     while let Some(range) = roles.clone().find_map(|intervals| intervals.around(from)) {
@@ -65,6 +71,7 @@ pub(super) fn covers<'r>(roles: impl Iterator<Item = &'r Intervals> + Clone, key
             (Keys::Between(_, wanted), Some(end)) if wanted <= end => return true,
             (Keys::Between(..) | Keys::From(_), Some(end)) => from = end,
         }
+        hops.set(hops.get() + 1);
     }
     false
 }
