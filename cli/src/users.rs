@@ -122,7 +122,9 @@ pub enum AuthCommand {
     /// Show whether authentication is on
     #[command(before_help = "Example:\n  ios auth status")]
     Status,
-    /// Show or set how long the token of a login lasts after its last use, like etcd's --auth-token-ttl
+    /// Show or set the lifetime of login tokens, like etcd's --auth-token-ttl
+    ///
+    /// Using a token in the second half of its lifetime renews it.
     #[command(before_help = "Example:\n  ios auth token-ttl 1h")]
     TokenTtl {
         /// From 2s to 24h. A token that exists keeps its end until it is renewed
