@@ -106,7 +106,7 @@ impl<S: Service> Node<S> {
             return Err(Refusal::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            // A user at his limit must keep his leases and sessions, so these have a bucket of their own.
+            // Rate-limited users must keep their leases and sessions, so refreshes have a separate bucket.
             (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
