@@ -1,12 +1,19 @@
 //! `ios cluster` changes the settings of a running cluster, and all members remember them across restarts.
 
 use crate::fixture::{Cluster, eventually};
-use iosdb_client::driver::ask;
+use iosdb_client::{Edit, Operator, driver::ask};
 use iosdb_core::{
-    Span,
-    message::{Body, ClientRequest, ClientResponse},
+    Addresses, Epoch, NodeId, Span,
+    message::{Admin, Body, ClientRequest, ClientResponse},
+    wire::{FrameReader, SmallPayloads},
 };
-use std::fs;
+use std::{
+    fs,
+    io::{self, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
 
 #[test]
 fn cluster_settings_change_online_and_survive_a_full_crash() {
@@ -92,4 +99,39 @@ fn stale_identity_file_prevents_the_start() {
     assert_refused(&["fsck", data]);
     let why = assert_refused(&["serve", "--id", &id, "--data", data]);
     assert!(why.contains("--replace"), "{why}");
+}
+
+/// A proxy that closes the connection with the first change, instead of passing it on to `member`.
+fn lose_first_change(listener: &TcpListener, member: SocketAddr) {
+    let mut has_lost_one = false;
+    for mut client in listener.incoming().map(Result::unwrap) {
+        let mut server = TcpStream::connect(member).unwrap();
+        let mut replies = (server.try_clone().unwrap(), client.try_clone().unwrap());
+        thread::spawn(move || io::copy(&mut replies.0, &mut replies.1));
+        let (mut reader, mut scratch) = (FrameReader::<ClientRequest>::default(), [0; 4096]);
+        'connection: while let Ok(read @ 1..) = client.read(&mut scratch) {
+            let mut bytes = &scratch[..read];
+            while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+                if matches!(request.body, Body::Admin(Admin::ChangeMembers { .. })) && !has_lost_one {
+                    has_lost_one = true;
+                    break 'connection;
+                }
+            }
+            server.write_all(&scratch[..read]).unwrap();
+        }
+        _ = server.shutdown(Shutdown::Both);
+    }
+}
+
+#[test]
+fn a_lost_change_is_repeated() {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (listener, member) = (TcpListener::bind("127.0.0.1:0").unwrap(), cluster.client_address(0));
+    let proxy = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || lose_first_change(&listener, member));
+    let moved = Addresses { peer: Some("127.0.0.1:9".to_owned()), ..Addresses::default() };
+    let edit = Edit { moves: [(NodeId(0), moved)].into(), ..Edit::default() };
+    let outcome = Operator::connect([proxy], Duration::from_secs(30)).unwrap().change(&edit, false).unwrap();
+    assert_eq!(outcome.after.in_force.epoch, Epoch(1));
 }

@@ -17,6 +17,8 @@ use std::{collections::VecDeque, fmt, io, time::Duration};
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for reading the roster from one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
+/// The interval at which a change is repeated until it takes effect.
+const PROPOSAL_INTERVAL: Span = Span::secs(1);
 
 /// The reason why a configuration change has failed.
 #[derive(Debug)]
@@ -168,7 +170,9 @@ impl Operator {
                 Ok(Some(change)) => {
                     check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;
                     match self.propose(&roster, &change, force) {
-                        Ok(()) => return Ok(EditOutcome { before: before.clone(), after: self.await_epoch(&change)? }),
+                        Ok(()) => {
+                            return Ok(EditOutcome { before: before.clone(), after: self.await_epoch(&change, force)? });
+                        }
                         Err(why) => ChangeError::NotDone(why),
                     }
                 }
@@ -199,13 +203,23 @@ impl Operator {
 
     /// Waits until the epoch of `change` is in force. If the change lists the voting disks, this also waits until the
     /// first entry of the epoch is committed: only then may the disks of removed members be destroyed.
-    fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
+    ///
+    /// A failover can lose the change, so it is proposed again meanwhile. That is safe: a change names its epoch, and
+    /// so takes effect at most once.
+    fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Roster, ChangeError> {
         // The change might have been accepted just before the timeout, so allow time to read the result.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
+        let mut proposed_at = self.clock.now();
         loop {
             if let Ok(roster) = self.roster() {
                 let epoch = roster.in_force.epoch;
+                let is_due = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
                 match roster.progress_of(change) {
+                    ChangeProgress::Pending if is_due && epoch < change.epoch && is_from_leader(&roster) => {
+                        // A refusal says nothing about the first attempt. Only the roster shows the outcome.
+                        _ = self.propose(&roster, change, force);
+                        proposed_at = self.clock.now();
+                    }
                     ChangeProgress::Pending => {}
                     ChangeProgress::Done => return Ok(roster),
                     ChangeProgress::Lost => {

@@ -21,6 +21,8 @@ const CHANGE_TIMEOUT: Span = Span::secs(3);
 /// The minimum time to wait for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
+/// The interval at which a change is repeated until it takes effect.
+const PROPOSAL_INTERVAL: Span = Span::millis(250);
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match list.linearizable {
@@ -102,14 +104,13 @@ pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
             }
             Ok(Some(change)) => {
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
-                let request =
-                    Admin::ChangeMembers { change: Box::new(change.clone()), force: old_roster.voters.len() == 1 };
-                match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
+                let force = old_roster.voters.len() == 1;
+                match propose(call, &change, force).await? {
                     ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
                     ClientResponse::Refused { refusal, .. } if refusal.was_never_proposed() => {
                         Refusal::NotLeader { leader: None }.into()
                     }
-                    _ => return await_epoch(call, &change, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
+                    _ => return await_epoch(call, &change, force, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
                 }
             }
             Err(error @ EditError::NotJoined(_)) => change_refused(error),
@@ -122,8 +123,14 @@ pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     }
 }
 
-/// Waits until the epoch of `change` is in force at this member. The change might not have been proposed at all.
-async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Roster, Error> {
+async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResponse, Error> {
+    call.ask_node(|tag| ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change.clone()), force })).await
+}
+
+/// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so it is proposed
+/// again meanwhile. That is safe: a change names its epoch, and so takes effect at most once.
+async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Roster, Error> {
+    let mut proposed_at = call.now();
     loop {
         // The change may still take effect, so report a denial as a timeout, whose outcome is unknown.
         let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
@@ -134,6 +141,11 @@ async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Ros
             }
             ChangeProgress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
             ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
+        }
+        if roster.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
+            // A refusal says nothing about the first attempt. Only the roster shows the outcome.
+            _ = propose(call, change, force).await;
+            proposed_at = call.now();
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, message::InForce,
+    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Span, message::InForce,
 };
 
 /// The voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
@@ -138,4 +138,15 @@ fn removing_or_updating_a_learner_says_what_to_do() {
         let (code, text) = result.unwrap_err();
         assert!(code == Code::FailedPrecondition && text.contains("stop its process"), "{text}");
     }
+}
+
+#[test]
+fn a_change_that_is_lost_in_a_failover_is_repeated() {
+    let mut world = World::new();
+    world.loses_next_change = true;
+    let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
+    call.send(&MemberRemoveRequest { id: 2 });
+    assert_eq!(call.next::<MemberRemoveResponse>(&mut world), None);
+    world.wait(Span::millis(300));
+    assert_eq!(ids(&call.next::<MemberRemoveResponse>(&mut world).unwrap().members), "134?");
 }

@@ -60,6 +60,8 @@ struct World {
     role: Role,
     storage: Storage,
     roster: Roster,
+    /// The next membership change is accepted, and then lost in a failover.
+    loses_next_change: bool,
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
@@ -92,6 +94,7 @@ impl World {
             role: Role::Follower,
             storage: Storage::Writable,
             roster: members::roster(),
+            loses_next_change: false,
             stalled_requests: None,
             watches: BTreeMap::new(),
             paused: Vec::new(),
@@ -263,7 +266,9 @@ impl World {
                 ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
-                members::apply(&mut self.roster, *change);
+                if !std::mem::take(&mut self.loses_next_change) {
+                    members::apply(&mut self.roster, *change);
+                }
                 ClientResponse::Done { tag }
             }
             other => panic!("the gateway does not send {other:?}"),
