@@ -6,6 +6,7 @@
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
 //! client   02  log time u64  count u32  view u64+u8  base index u64  (caller? command)*
+//! timed    05  the fields of a client batch, then the time of day u64, in milliseconds since 1970
 //! caller   04  length u8  the caller of all commands up to the next caller record
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
@@ -25,6 +26,7 @@ use crate::{
     ids::{Digest, Index, NodeId, RequestKey, Sequence, SessionId, View},
     level,
     time::Time,
+    unix_time::UnixTime,
 };
 use alloc::{sync::Arc, vec::Vec};
 use bytes::Bytes;
@@ -52,12 +54,14 @@ pub struct Stamp {
     pub view: View,
     /// The commit index of that leader when it began to issue log time.
     pub base_index: Index,
+    /// The leader's wall clock, which may be wrong and may jump. Unknown below [`level::INSIGHT_LEVEL`].
+    pub time_of_day: UnixTime,
 }
 
 impl Stamp {
     /// A stamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
-        Self { time, view: View::ZERO, base_index: Index(u64::MAX) }
+        Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN }
     }
 }
 
@@ -100,6 +104,7 @@ const NOOP: u8 = 0;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
+const TIMED: u8 = 5;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
@@ -189,7 +194,11 @@ impl Batch {
     /// The lowest cluster [level] at which this batch may appear in the log.
     #[inline]
     pub fn level(&self) -> u32 {
-        if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST_LEVEL }
+        match self.bytes()[0] {
+            CHANGE => u32::from(self.bytes()[1]),
+            TIMED => level::INSIGHT_LEVEL,
+            _ => level::FIRST_LEVEL,
+        }
     }
 
     /// The epoch and the configuration that a change introduces; `None` for other batches.
@@ -236,16 +245,22 @@ impl Batch {
         let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
-            _ => {
+            kind => {
+                let time_of_day =
+                    if kind == TIMED { UnixTime(word(self.bytes().len() - 8)) } else { UnixTime::UNKNOWN };
                 let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
-                Some(Stamp { time: Time(word(1)), view, base_index: Index(word(BASE_INDEX_OFFSET)) })
+                Some(Stamp { time: Time(word(1)), view, base_index: Index(word(BASE_INDEX_OFFSET)), time_of_day })
             }
         }
     }
 
     /// Number of commands.
     pub fn len(&self) -> usize {
-        if self.bytes()[0] == CLIENT { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
+        if let CLIENT | TIMED = self.bytes()[0] {
+            read_u32(self.bytes(), 9).expect("checked by decode") as usize
+        } else {
+            0
+        }
     }
 
     /// Whether the batch has no commands: true for a no-op, a tick, a change and a start.
@@ -415,6 +430,10 @@ impl BatchBuilder {
         self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
         self.bytes[BASE_INDEX_OFFSET - 1] = stamp.view.node.0;
         self.bytes[BASE_INDEX_OFFSET..HEADER_LEN].copy_from_slice(&stamp.base_index.0.to_le_bytes());
+        if stamp.time_of_day.is_known() {
+            self.bytes[0] = TIMED;
+            self.bytes.extend_from_slice(&stamp.time_of_day.0.to_le_bytes());
+        }
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
         (self.count, self.last_caller_range) = (0, 0..0);
@@ -437,10 +456,11 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&NOOP) => bytes.len() == 1,
         Some(&START) => bytes.len() == 1 + 8,
         Some(&CHANGE) => read_change(bytes).is_some(),
-        Some(&CLIENT) => {
+        Some(&kind @ (CLIENT | TIMED)) => {
+            let trailer_len = if kind == TIMED { 8 } else { 0 };
             let Some(count) = read_u32(bytes, 9) else { return false };
             let mut reader = Reader::new(bytes);
-            (0..count).all(|_| reader.command().is_some()) && reader.offset == bytes.len()
+            (0..count).all(|_| reader.command().is_some()) && reader.offset + trailer_len == bytes.len()
         }
         _ => false,
     }
@@ -524,7 +544,26 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    const STAMP: Stamp = Stamp { time: Time(42), view: View { round: 7, node: NodeId(2) }, base_index: Index(5) };
+    const STAMP: Stamp = Stamp {
+        time: Time(42),
+        view: View { round: 7, node: NodeId(2) },
+        base_index: Index(5),
+        time_of_day: UnixTime::UNKNOWN,
+    };
+
+    #[test]
+    fn the_time_of_day_takes_eight_bytes_of_a_batch() {
+        let stamp = Stamp { time_of_day: UnixTime(1 << 40), ..STAMP };
+        let [plain, timed] = [STAMP, stamp].map(|stamp| {
+            let mut builder = BatchBuilder::default();
+            (0..3).for_each(|_| builder.push(&Command::Register));
+            Batch::decode(builder.finish(stamp).into()).unwrap()
+        });
+        assert_eq!(timed.bytes().len(), plain.bytes().len() + 8);
+        assert_eq!((timed.stamp(), timed.level()), (Some(stamp), level::INSIGHT_LEVEL));
+        assert!(timed.commands().eq(plain.commands()));
+        assert!((0..timed.bytes().len()).all(|length| Batch::decode(timed.bytes().slice(..length)).is_err()));
+    }
 
     fn commands() -> Vec<Command> {
         let session = SessionId { index: Index(3), position: 1 };

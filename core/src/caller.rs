@@ -226,6 +226,19 @@ impl<'a> CallerRef<'a> {
         non_empty_str(self.parts()[2])
     }
 
+    /// The bytes of the IP address, the user's name and the program, unchecked. All connections of one client have the
+    /// same ones.
+    #[inline]
+    pub fn author_bytes(self) -> [&'a [u8]; 3] {
+        let ([address, _, program], (kind, rest)) = (self.parts(), self.kind());
+        let user = match kind & !RELAYED {
+            CERTIFIED => rest,
+            LOGGED_IN => rest.get(size_of::<u64>()..).unwrap_or_default(),
+            _ => &[],
+        };
+        [&address[..address.len().saturating_sub(size_of::<u16>())], user, program]
+    }
+
     #[inline]
     pub fn is_anonymous(self) -> bool {
         self.0.is_empty()

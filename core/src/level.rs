@@ -5,15 +5,20 @@
 //! | 1 | everything else that this program does |
 //! | 2 | nothing |
 //! | 3 | users and roles, and the owners of sessions and leases |
+//! | 4 | the time and author of each change, and the requests of undo and of the archive |
 //!
 //! Each member announces in its `Hello` the highest level that its program supports. A leader proposes an entry above
 //! the cluster's level only if every member known to the leader supports the entry's level. A
 //! [change](crate::configuration::Change) that carries the new level raises the cluster's level permanently. Until then
 //! each member can be downgraded.
 //!
+//! A new cluster has no older version to go back to. So its leader stamps the very first batch with the time of day,
+//! unless a member is known to be older. That batch has level 4, and raises the level of the state and of each data
+//! directory without a change.
+//!
 //! # Why an older program does no harm
 //! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So the program never
-//!   gets past that entry, and votes only in earlier epochs. Members that have the entry refuse the program's links.
+//!   gets past that entry, like a member that loses messages. Members that have the entry refuse its links.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
 //!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
 //!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
@@ -27,5 +32,7 @@
 pub const FIRST_LEVEL: u32 = 1;
 /// The level that introduces users and roles.
 pub const USERS_LEVEL: u32 = 3;
+/// The level that introduces the time and author of each change.
+pub const INSIGHT_LEVEL: u32 = 4;
 /// The highest level that this program supports.
-pub const NEWEST_LEVEL: u32 = 3;
+pub const NEWEST_LEVEL: u32 = 4;

@@ -60,6 +60,7 @@ mod spelling;
 mod text;
 mod time;
 pub mod units;
+mod unix_time;
 pub mod wire;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
@@ -78,7 +79,7 @@ pub use interface::{
     CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
     StepDown, Timer,
 };
-pub use level::{FIRST_LEVEL, NEWEST_LEVEL, USERS_LEVEL};
+pub use level::{FIRST_LEVEL, INSIGHT_LEVEL, NEWEST_LEVEL, USERS_LEVEL};
 pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError};
@@ -94,3 +95,4 @@ pub use replica::leader::STAMP_STEP_MAX;
 pub use replica::turn::Turn;
 pub use spelling::closest_name;
 pub use time::{ParseSpanError, Span, Time};
+pub use unix_time::{ParseTimeError, UnixTime};

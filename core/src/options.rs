@@ -285,7 +285,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1, 2 or 3"),
+            ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1 to 4"),
             ("limits", self.limits.are_valid(), "must each be from 1 to its default"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),

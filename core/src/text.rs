@@ -97,6 +97,7 @@ impl Display for Note {
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
+            Note::Timed { batch } => write!(f, "Timed {batch}"),
             Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
             Note::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
             Note::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),

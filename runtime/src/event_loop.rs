@@ -237,9 +237,7 @@ impl<S: Service> EventLoop<S> {
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
         let LoopState { inputs, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
-        if self.node.origin().is_waiting() {
-            inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
-        }
+        inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = self.workers.receive(inputs);
         self.clients.receive(now, self.poll.registry(), inputs);

@@ -77,6 +77,7 @@ kinds! {
     Admin "admin",
     Audit "audit",
     Denied "denied",
+    Timed "timed",
     LimitReached "limit_reached",
 }
 
@@ -156,6 +157,7 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Candidate { .. }
         | Note::Promised { .. }
         | Note::Repeated { .. }
+        | Note::Timed { .. }
         | Note::Repaired { .. }
         | Note::Fetching { .. }
         | Note::SnapshotBegun { .. }

@@ -62,9 +62,8 @@ pub enum Input {
     /// Bulk data is moving on the link to a peer, and more is in flight. The [`Outbox`](crate::wire::Outbox) tells
     /// the driver when to report this.
     Transferring { peer: NodeId },
-    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration, as
-    /// long as the node's [origin](crate::Node::origin) says that a restored cluster has yet to start. In any other
-    /// state the node does not use it.
+    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration. A
+    /// leader stamps its batches with it, and a restored cluster derives its first revision from it. It has no output.
     TimeOfDay { unix_ns: u64 },
 }
 

@@ -2,6 +2,7 @@
 
 use super::FileId;
 use crate::{
+    batch::Batch,
     caller::Caller,
     ids::{ClusterId, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
     limits::Limit,
@@ -248,6 +249,8 @@ pub enum Note {
     Audit { index: Index, caller: Caller, what: Box<str> },
     /// A request was refused because of its caller.
     Denied { caller: Caller, denial: crate::rights::Denial, request: Box<str> },
+    /// The execution of a batch with a time of day begins. Its changes get their times and authors from the batch.
+    Timed { batch: Batch },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

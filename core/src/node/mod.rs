@@ -34,6 +34,7 @@ use crate::{
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
+    level::INSIGHT_LEVEL,
     membership::{Addresses, Roster},
     message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
@@ -47,6 +48,7 @@ use crate::{
         snapshot::{Restorer, Snapshotter},
     },
     time::{Span, Time},
+    unix_time::UnixTime,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -295,6 +297,9 @@ impl<S: Service> Node<S> {
     /// Processes one input and appends the actions to perform to `out`. Never blocks or fails, and never panics on
     /// input from outside. The driver must read `now` after the input has arrived, because leases rely on it.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        if let Input::TimeOfDay { unix_ns } = input {
+            return self.unix_ns = unix_ns;
+        }
         self.measure_execution(now, matches!(input, Input::Wake));
         self.now = self.now.max(now);
         if self.phase == Phase::Stopped {
@@ -321,7 +326,7 @@ impl<S: Service> Node<S> {
                 out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
             }
             Input::Link { peer, up } => self.link(out, peer, up),
-            Input::TimeOfDay { unix_ns } => self.unix_ns = unix_ns,
+            Input::TimeOfDay { .. } => unreachable!("handled above"),
             Input::Client { connection, request } => {
                 let is_write = matches!(request.body, Body::Write { .. });
                 self.handle_request(out, connection, request);
@@ -565,6 +570,8 @@ impl<S: Service> Node<S> {
         }
         let is_urgent = self.has_urgent_output();
         if self.participates() {
+            let time_of_day = self.stamps_time_of_day().then(|| UnixTime::from_nanos(self.unix_ns));
+            self.replica.set_time_of_day(time_of_day.unwrap_or(UnixTime::UNKNOWN));
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             let time = |caller: CallerRef<'_>, payload: &[u8]| {
@@ -574,6 +581,15 @@ impl<S: Service> Node<S> {
         }
         self.journal.flush(self.now, out);
         is_urgent
+    }
+
+    /// Whether batches may carry the time of day: see [`level`](crate::level).
+    fn stamps_time_of_day(&self) -> bool {
+        let Some(last) = self.machine.service().time_of_day().filter(|_| self.unix_ns > 0) else { return false };
+        let is_new = || self.machine.log_time() == Time::ZERO && self.origin() == Origin::Empty;
+        last.is_known()
+            || self.history.epoch_after(self.applied).level >= INSIGHT_LEVEL
+            || is_new() && self.replica.role() == Role::Leader && self.replica.may_use_level(INSIGHT_LEVEL)
     }
 
     /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers

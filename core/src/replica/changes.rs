@@ -144,6 +144,11 @@ impl Replica {
         Ok(changed)
     }
 
+    /// Whether no member is known to be too old for an entry of this level.
+    pub(crate) fn may_use_level(&self, level: u32) -> bool {
+        self.check_versions(&self.configuration, level).is_ok()
+    }
+
     /// Checks that the members can read an entry of this level. A disconnected member that is being removed is exempt.
     fn check_versions(&self, changed: &Configuration, level: u32) -> Result<(), String> {
         if level > self.options.level {

@@ -17,6 +17,7 @@ use crate::{
     batch::{Batch, Stamp},
     ids::{Incarnation, Index, NodeId, View},
     time::{Span, Time},
+    unix_time::UnixTime,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -85,6 +86,8 @@ pub(super) struct Leader {
     pub(super) last_stamp: (Time, Time),
     /// The commit index when this leader began to issue log time.
     pub(super) stamp_base_index: Index,
+    /// The time of day for the next batches.
+    pub(super) time_of_day: UnixTime,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
@@ -128,6 +131,7 @@ impl Leader {
             successor: None,
             last_stamp: (Time::ZERO, now),
             stamp_base_index: Index::ZERO,
+            time_of_day: UnixTime::UNKNOWN,
             samples: [None; 2],
         }
     }
@@ -200,7 +204,12 @@ impl Leader {
     pub(super) fn stamp(&mut self, now: Time) -> Stamp {
         let (last, at) = self.last_stamp;
         self.last_stamp = (last + now.since(at).min(STAMP_STEP_MAX), now);
-        Stamp { time: self.last_stamp.0, view: self.view, base_index: self.stamp_base_index }
+        Stamp {
+            time: self.last_stamp.0,
+            view: self.view,
+            base_index: self.stamp_base_index,
+            time_of_day: self.time_of_day,
+        }
     }
 
     /// When to propose an empty batch, so that log time reaches `next_expiry`.

@@ -436,7 +436,10 @@ impl Replica {
     }
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        let rules = (self.log.history().level(), self.epoch(), turn.now - self.options.heartbeat);
+        // A new cluster reaches this level without a change, so only the journal knows it.
+        let marked = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
+        let level_min = marked.unwrap_or(0).max(self.log.history().level());
+        let rules = (level_min, self.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) = self.links.link_refusal(from, &hello, rules) {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);

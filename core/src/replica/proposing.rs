@@ -27,6 +27,7 @@ use crate::{
     interface::Note,
     message::Refusal,
     time::Time,
+    unix_time::UnixTime,
 };
 use alloc::collections::vec_deque;
 
@@ -84,6 +85,13 @@ impl Replica {
     }
 
     // ---- Proposing.
+
+    /// Sets the time of day that the next proposals carry.
+    pub(crate) fn set_time_of_day(&mut self, time: UnixTime) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.time_of_day = time;
+        }
+    }
 
     pub(super) fn wants_proposal(&self, now: Time, next_expiry: Option<Time>) -> bool {
         self.next_proposal(now, next_expiry).is_some()

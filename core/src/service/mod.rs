@@ -30,6 +30,7 @@ use crate::{
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::origin::RestoredLeases,
     time::{Span, Time},
+    unix_time::UnixTime,
 };
 use alloc::{
     string::{String, ToString},
@@ -176,6 +177,15 @@ count_methods! {
         /// The revision of the current state. It never decreases, and grows with every request that changes what
         /// clients can read. A service without revisions returns `Revision(0)`.
         fn revision(&self) -> Revision;
+
+        /// The latest time of day in the state; [`UnixTime::UNKNOWN`] before the first. With `None`, the service has no
+        /// use for it, and batches carry none.
+        fn time_of_day(&self) -> Option<UnixTime> {
+            None
+        }
+
+        /// Called before [`Service::advance`] if the batch has a time of day. The time may be wrong, and may go back.
+        fn set_time_of_day(&mut self, _time: UnixTime) {}
 
         /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
         /// `at.position` is 0, and `at.caller` is anonymous.

@@ -24,8 +24,12 @@ pub struct WorkLimits {
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
     /// bounds the latency of a batch.
     pub expired_keys: usize,
-    /// Changes that one read of a watch's events scans; the last revision may exceed the limit.
+    /// Changes that one read of a watch's events scans; the last revision may exceed the limit. A page of the history
+    /// scans ten times as many.
     pub scanned_changes: usize,
+    /// Distinct authors of all keys, leases and retained changes. Near this limit, new authors lose their details. It
+    /// cannot be raised.
+    pub authors: usize,
 }
 
 impl WorkLimits {
@@ -37,5 +41,6 @@ impl WorkLimits {
         deletion_bytes: 16 << 20,
         expired_keys: 10_000,
         scanned_changes: 10_000,
+        authors: 16_000,
     };
 }

@@ -16,18 +16,20 @@
 //!          0a  more u8  lease u64 *                            ids of leases
 //!          0b                                                  done, without a result
 //!          0c  byte*                                           the reply to a request about users
+//!          0d  page                                            changes of the history
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
 use super::{
+    ChangePage,
     auth::{AuthError, AuthReply},
     codec::{Codec, Cursor, List, push_bytes, push_words},
     limits::WorkLimits,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
-use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_core::{LeaseId, Revision, Span, UnixTime};
 
 /// The revisions, version and lease of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -96,7 +98,7 @@ pub enum OperationReply<'a> {
     },
     /// Delete: the keys that were deleted.
     Deleted(Found<'a>),
-    /// Increment: the new value.
+    /// Increment: the new value. Search for a time: the revision.
     Number(i64),
     /// Sequential put: the key that was created.
     CreatedKey(&'a [u8]),
@@ -127,6 +129,7 @@ pub enum OperationReply<'a> {
     /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
     Auth(AuthReply),
+    Changes(ChangePage<'a>),
 }
 
 /// Keys that were found or deleted.
@@ -199,6 +202,8 @@ pub enum ExecutionError {
     OverQuota(Box<[u8]>, u64),
     /// The user's lease limit is reached.
     TooManyLeases(u64),
+    /// The history does not reach back to the requested time. Contains the oldest time that it knows, if any.
+    TimeTooOld(UnixTime),
 }
 
 impl fmt::Display for ExecutionError {
@@ -226,6 +231,12 @@ impl fmt::Display for ExecutionError {
             ),
             ExecutionError::TooManyLeases(limit) => {
                 write!(f, "the user's limit of {limit} leases is reached; see `ios user limit --help`")
+            }
+            ExecutionError::TimeTooOld(UnixTime::UNKNOWN) => f.write_str(
+                "the cluster has recorded no time yet; give a revision, and see `ios cluster upgrade --help`",
+            ),
+            ExecutionError::TimeTooOld(oldest) => {
+                write!(f, "the history does not reach back to that time; the oldest one that can be read is {oldest}")
             }
             ExecutionError::TooLarge => f.write_str(
                 "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
@@ -262,6 +273,7 @@ impl Codec<'_> for ExecutionError {
             ExecutionError::TooLarge => (9, b"", 0),
             ExecutionError::OverQuota(prefix, limit) => (10, prefix, *limit),
             ExecutionError::TooManyLeases(limit) => (11, b"", *limit),
+            ExecutionError::TimeTooOld(oldest) => (12, b"", oldest.0),
         };
         out.push(tag);
         push_bytes(out, key);
@@ -283,6 +295,7 @@ impl Codec<'_> for ExecutionError {
             9 => ExecutionError::TooLarge,
             10 => ExecutionError::OverQuota(key, number),
             11 => ExecutionError::TooManyLeases(number),
+            12 => ExecutionError::TimeTooOld(UnixTime(number)),
             _ => return None,
         })
     }
@@ -316,6 +329,7 @@ const LEASE: u8 = 9;
 const LEASES: u8 = 10;
 const DONE: u8 = 11;
 const AUTH: u8 = 12;
+const CHANGES: u8 = 13;
 
 impl<'a> Reply<'a> {
     /// Decodes a reply. Keys and values are slices of `bytes`.
@@ -393,6 +407,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
             keys: decode_list(from)?,
         },
         LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
+        CHANGES => OperationReply::Changes(ChangePage::decode(from)?),
         DONE => OperationReply::Done,
         AUTH => OperationReply::Auth(AuthReply::decode(from)?),
         _ => return None,
@@ -516,6 +531,11 @@ impl<'a> Writer<'a> {
     pub fn auth(&mut self, result: Result<AuthReply, AuthError>) {
         self.out.push(AUTH);
         result.unwrap_or_else(AuthReply::Failed).encode(self.out);
+    }
+
+    pub fn changes(&mut self, page: &ChangePage<'_>) {
+        self.out.push(CHANGES);
+        page.encode(self.out);
     }
 
     pub fn done(&mut self) {

@@ -26,7 +26,9 @@ names!(NOTES, Note {
     Admin { .. }, LimitReached(..)
 } except {
     // Golden scripts have no users. The integration tests check these two events in a member's log.
-    Audit, Denied
+    Audit, Denied,
+    // The tests of levels and the simulator check batches with a time of day.
+    Timed
 });
 
 names!(REASONS, Ignored {

@@ -8,17 +8,21 @@ mod recording;
 mod users;
 
 use iosdb_core::{
-    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, Input, NodeId, NodeStep, OpenError, Options,
-    Output, RamCluster, RamDisk, Span, StepObserver, USERS_LEVEL,
+    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, INSIGHT_LEVEL, Input, NodeId, NodeStep,
+    OpenError, Options, Output, RamCluster, RamDisk, Span, StepObserver, USERS_LEVEL, UnixTime,
     backup::{Restoration, RestoredLeases},
     journal,
     message::{Admin, ClientRequest, PeerMessage},
-    service::Machine,
+    service::{Machine, Service},
 };
 use iosdb_store::Store;
 
-const DIRECTORIES: [(u32, &str); 3] =
-    [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt")), (3, include_str!("level-3.txt"))];
+const DIRECTORIES: [(u32, &str); 4] = [
+    (1, include_str!("level-1.txt")),
+    (2, include_str!("level-2.txt")),
+    (3, include_str!("level-3.txt")),
+    (4, include_str!("level-4.txt")),
+];
 
 /// Parses the text form of a data directory.
 fn parse_directory(text: &str) -> RamDisk {
@@ -52,6 +56,7 @@ fn genesis() -> Configuration {
 }
 
 const N0: NodeId = NodeId(0);
+const UNIX_NS: u64 = 1_800_000_000_000_000_000;
 
 type Cluster = RamCluster<Store, DiskLog>;
 
@@ -83,6 +88,7 @@ fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     cluster.stop(N0);
     cluster.options.level = level;
     cluster.start(N0)?;
+    cluster.step(N0, Input::TimeOfDay { unix_ns: UNIX_NS });
     assert!(cluster.elect(N0));
     Ok(())
 }
@@ -110,6 +116,10 @@ fn data_directories_of_all_levels_open() {
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
         assert_eq!([b"a", b"b", b"c", b"d"].map(|key| value(key)), expected, "level {level}");
         assert_eq!((node.roster().level, node.configuration().window()), (level, 7));
+        for stamp in [b"a", b"b"].map(|key| node.service().key_stamp(key).unwrap()) {
+            let expected = (level >= INSIGHT_LEVEL).then_some(("root", UnixTime::from_nanos(UNIX_NS)));
+            assert_eq!(stamp.author.user().map(|user| (user, stamp.time)), expected);
+        }
         if level >= USERS_LEVEL {
             users::check(&mut cluster);
         }
@@ -155,9 +165,9 @@ fn older_programs_refuse_directories_that_are_restored_with_users() {
         let state = Machine::new(cluster.node(N0).unwrap().service().clone(), genesis().session_ttl());
         cluster.stop(N0);
         cluster.replace_disk(N0, Restoration::new(N0, &genesis(), state, RestoredLeases::Keep, 1).unwrap());
-        let refusal = (level >= USERS_LEVEL).then_some(OpenError::Level(USERS_LEVEL));
+        let refusal = (level >= USERS_LEVEL).then_some(OpenError::Level(level));
         assert_eq!(restart(&mut cluster, USERS_LEVEL - 1).err(), refusal);
-        restart(&mut cluster, USERS_LEVEL).unwrap();
+        restart(&mut cluster, level.max(USERS_LEVEL)).unwrap();
 
         // A new member gets the users with a snapshot.
         let (id, bootstrap) = (NodeId(1), cluster.node(N0).unwrap().roster().bootstrapped.unwrap());
@@ -186,5 +196,24 @@ fn a_member_accepts_no_batch_above_its_level() {
         cluster.observer.0.clear();
         cluster.step(NodeId(1), Input::Peer { from: N0, message });
         assert_eq!(!cluster.observer.0.is_empty(), is_accepted, "level {level}");
+    }
+}
+
+#[test]
+fn a_new_cluster_stamps_its_batches_unless_a_member_is_older() {
+    for (level, is_stamped) in [(INSIGHT_LEVEL, true), (USERS_LEVEL, false)] {
+        let configuration = RamCluster::new(3, Store::default()).configuration;
+        let mut cluster = Cluster::formatted(configuration, Options::default(), Store::default(), DiskLog::default());
+        for (id, level) in (0..).map(NodeId).zip([INSIGHT_LEVEL, INSIGHT_LEVEL, level]) {
+            cluster.options.level = level;
+            cluster.start(id).unwrap();
+            cluster.step(id, Input::TimeOfDay { unix_ns: UNIX_NS });
+        }
+        assert!(cluster.elect(N0));
+        cluster.register(N0);
+        assert_eq!(cluster.node(N0).unwrap().service().time_of_day().unwrap().is_known(), is_stamped);
+        cluster.stop(N0);
+        cluster.options.level = USERS_LEVEL;
+        assert_eq!(cluster.start(N0).err(), is_stamped.then_some(OpenError::Level(INSIGHT_LEVEL)));
     }
 }

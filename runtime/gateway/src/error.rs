@@ -150,6 +150,7 @@ impl From<ExecutionError> for Error {
             ExecutionError::LeaseNotFound(_) => LEASE_NOT_FOUND,
             ExecutionError::LeaseExists(_) => LEASE_EXISTS,
             ExecutionError::Compacted(_) => COMPACTED,
+            ExecutionError::TimeTooOld(_) => Error::with_text(OutOfRange, error.to_string()),
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
             ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
             ExecutionError::OverQuota(..) | ExecutionError::TooManyLeases(_) => {

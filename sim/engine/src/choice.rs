@@ -77,6 +77,8 @@ pub enum Stream {
     Audit = 80,
     /// Which drills follow a run.
     Drill,
+    /// The error of a wall clock.
+    WallClock,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

@@ -55,12 +55,13 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
-    level::{FIRST_LEVEL, USERS_LEVEL},
+    level::{FIRST_LEVEL, INSIGHT_LEVEL, USERS_LEVEL},
     limits::{Limit, Limits},
     message::Refusal,
     rights::{Action, Denial, USE_OF_SESSION},
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
+    unix_time::UnixTime,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -236,12 +237,19 @@ impl<S: Service> Machine<S> {
             let first = crate::service::origin::first_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
+            if self.level() >= INSIGHT_LEVEL {
+                self.service.set_time_of_day(UnixTime::from_nanos(unix_ns));
+            }
         }
         let Some(stamp) = batch.stamp() else { return };
         if self.counting.counts(index, &stamp) {
             self.log_time = self.log_time.max(stamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
+        if stamp.time_of_day.is_known() {
+            Output::put_note(out, Note::Timed { batch: batch.clone() });
+            self.service.set_time_of_day(stamp.time_of_day);
+        }
         self.service.advance(&ApplyContext {
             index,
             position: 0,
@@ -396,8 +404,11 @@ impl<S: Service> Machine<S> {
     }
 
     /// The [level](crate::level) that a program needs to read this state. It may exceed the cluster's level after a
-    /// backup with users is restored.
+    /// restore, and in a new cluster.
     pub(crate) fn level(&self) -> u32 {
+        if self.service.time_of_day().is_some_and(UnixTime::is_known) {
+            return INSIGHT_LEVEL;
+        }
         if self.service.auth_status().revision > 0 { USERS_LEVEL } else { FIRST_LEVEL }
     }
 

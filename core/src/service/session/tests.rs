@@ -232,7 +232,12 @@ fn a_longer_session_ttl_applies_to_open_sessions() {
 
 /// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to issue log time.
 fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
-    Stamp { time: Time(time), view: View { round, node: NodeId(1) }, base_index: Index(base_index) }
+    Stamp {
+        time: Time(time),
+        view: View { round, node: NodeId(1) },
+        base_index: Index(base_index),
+        time_of_day: crate::UnixTime::UNKNOWN,
+    }
 }
 
 #[test]

@@ -19,6 +19,8 @@
 //!            0e                                              allow rewrites
 //!            0f  member u64  kind u8  active u8              raise or clear an alarm
 //!            11  list of bytes                               a request about users
+//!            12  query                                       read the history
+//!            13  time u64                                    find the revision of a time
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -27,11 +29,12 @@
 
 use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags};
 use crate::{
+    ChangeQuery,
     auth::AuthRequest,
     codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words},
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision, Span, message::Alarm};
+use iosdb_core::{LeaseId, Revision, Span, UnixTime, message::Alarm};
 
 /// An operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,6 +113,12 @@ pub enum Operation<'a> {
     },
     /// Reads or changes users, roles or tokens. The revision does not change.
     Auth(AuthRequest<'a>),
+    /// Returns a page of the history.
+    Changes(ChangeQuery<'a>),
+    /// Returns the revision of the state at this time of day.
+    RevisionAt {
+        time: UnixTime,
+    },
 }
 
 impl<'a> Operation<'a> {
@@ -141,10 +150,17 @@ impl<'a> Operation<'a> {
         AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
     }
 
+    /// Whether programs below [`iosdb_core::INSIGHT_LEVEL`] cannot decode the first operation of `request`.
+    #[inline]
+    pub(crate) fn needs_insight_level(request: &[u8]) -> bool {
+        matches!(request.first(), Some(&(CHANGES | REVISION_AT)))
+    }
+
     /// Whether the operation can change the store.
     pub fn writes(&self) -> bool {
         match self {
             Operation::Range(_) | Operation::ShowLease { .. } | Operation::Leases { .. } => false,
+            Operation::Changes(_) | Operation::RevisionAt { .. } => false,
             Operation::If { then, otherwise, .. } => {
                 [then, otherwise].iter().any(|list| list.into_iter().flatten().any(|operation| operation.writes()))
             }
@@ -173,6 +189,8 @@ impl<'a> Operation<'a> {
             Operation::AllowLarge => "permission to be large",
             Operation::Alarm { .. } => "change of an alarm",
             Operation::Auth(_) => "request about users",
+            Operation::Changes(_) => "read of the history",
+            Operation::RevisionAt { .. } => "search for a time",
         }
     }
 
@@ -180,6 +198,7 @@ impl<'a> Operation<'a> {
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest_bound()),
+            Operation::Changes(query) => Some(query.keys.longest_bound()),
             Operation::PutSequential { prefix, .. } => Some(prefix),
             Operation::If { then, .. } => then.into_iter().next()??.key(),
             _ => self.written_key(),
@@ -202,6 +221,7 @@ impl<'a> Operation<'a> {
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
             Compact { .. } | RaiseRevision { .. } | Alarm { .. } | Auth(_) => None,
+            Operation::Changes(_) | Operation::RevisionAt { .. } => None,
         }
     }
 
@@ -229,6 +249,8 @@ impl<'a> Operation<'a> {
                 | RaiseRevision { .. }
                 | Alarm { .. }
                 | Auth(_)
+                | Operation::Changes(_)
+                | Operation::RevisionAt { .. }
         )
     }
 }
@@ -257,6 +279,8 @@ const ALLOW_REWRITES: u8 = 14;
 const ALARM: u8 = 15;
 const ALLOW_LARGE: u8 = 16;
 const AUTH: u8 = 17;
+const CHANGES: u8 = 18;
+const REVISION_AT: u8 = 19;
 
 mod delete_flags {
     pub const LIMIT: u8 = 1;
@@ -314,6 +338,11 @@ impl<'a> Codec<'a> for Operation<'a> {
             Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
+            Operation::Changes(query) => {
+                out.push(CHANGES);
+                query.encode(out);
+            }
+            Operation::RevisionAt { time } => push_numbers(out, REVISION_AT, [time.0]),
             Operation::AllowRewrites => out.push(ALLOW_REWRITES),
             Operation::AllowLarge => out.push(ALLOW_LARGE),
             Operation::Auth(request) => {
@@ -355,6 +384,8 @@ impl<'a> Codec<'a> for Operation<'a> {
             LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
+            CHANGES => Operation::Changes(ChangeQuery::decode(from)?),
+            REVISION_AT => Operation::RevisionAt { time: UnixTime(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
             ALLOW_LARGE => Operation::AllowLarge,
             AUTH => Operation::Auth(AuthRequest::decode(from)?),

@@ -208,7 +208,13 @@ mod tests {
 
     fn entry(key: &str, version: u64) -> Entry {
         let metadata = Metadata { created: Revision(1), modified: Revision(1), version, ..Metadata::default() };
-        Entry::new(xxh3_64(key.as_bytes()), Box::from(version.to_le_bytes()), metadata, Position::NONE)
+        Entry::new(
+            xxh3_64(key.as_bytes()),
+            Box::from(version.to_le_bytes()),
+            metadata,
+            Position::NONE,
+            Default::default(),
+        )
     }
 
     /// Random insertions, changes and removals must have the same result as in a plain map.

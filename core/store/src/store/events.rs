@@ -44,7 +44,7 @@ impl Store {
         from.revision.max(self.revision.next()).into()
     }
 
-    fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
+    pub(super) fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
         let key = change.key.as_slice();
         let after = match self.history.state_after(position, change) {
             StateAfter::Absent => None,

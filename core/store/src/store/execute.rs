@@ -9,8 +9,8 @@ use super::{
     read::Pagination,
 };
 use crate::{
-    ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer, request::RAISED_REVISION_MAX,
-    watch::deletion_bytes,
+    Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, Stamp, reply::Writer,
+    request::RAISED_REVISION_MAX, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
@@ -53,8 +53,10 @@ impl Store {
     fn end_changes(&mut self, start: Position, revision: Revision) {
         if self.history.end() != start {
             self.revision = revision;
+            self.count_authors(start);
             self.history.trim(self.history_bytes, revision);
         }
+        self.stamps.authors.collect(self.history.compacted());
         self.history.free(self.compacted_bytes_max());
     }
 
@@ -164,7 +166,7 @@ impl Store {
         lease: PutLease,
     ) -> Result<(), ExecutionError> {
         let modified = execution.revision;
-        let change = self.history.end();
+        let (change, stamp) = (self.history.end(), self.stamps.current());
         if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
@@ -181,8 +183,8 @@ impl Store {
             }
             let PutLease::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
             let metadata = Metadata { created: modified, modified, version: 1, lease };
-            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), metadata, change));
-            self.history.push(modified, key, None, false);
+            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), metadata, change, stamp));
+            self.history.push(modified, key, None, false, stamp);
             return Ok(());
         };
         if entry.metadata.modified == modified && !execution.may_rewrite {
@@ -195,13 +197,13 @@ impl Store {
         }
         let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
-        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change));
+        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change, stamp));
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.subtract_entry(&key, &before, lease);
-        self.history.push(modified, key, Some(before), false);
+        self.history.push(modified, key, Some(before), false, stamp);
         Ok(())
     }
 
@@ -236,7 +238,7 @@ impl Store {
             } else {
                 pairs.add_to_count(1);
             }
-            self.history.push(execution.revision, key, Some(entry), true);
+            self.history.push(execution.revision, key, Some(entry), true, self.stamps.current());
             pushed?;
         }
         pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice))
@@ -316,6 +318,7 @@ impl Store {
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         self.users.own(lease, execution.at.caller);
+        self.stamps.set_grant(lease, Some(self.stamps.current()));
         writer.granted(lease, ttl);
         Ok(())
     }
@@ -339,6 +342,7 @@ impl Store {
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
+            self.stamps.begin_as(Stamp { time: self.stamps.now, author: Author::LeaseExpiry });
             keys += 1 + self.end_lease(lease, revision);
             self.end_changes(start, revision);
         }
@@ -348,10 +352,11 @@ impl Store {
     fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
         let keys = self.leases.remove(lease).unwrap_or_default();
         self.users.set_owner(lease, None);
+        self.stamps.set_grant(lease, None);
         let count = keys.len();
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");
-            self.history.push(revision, key, Some(entry), true);
+            self.history.push(revision, key, Some(entry), true, self.stamps.current());
         }
         count
     }

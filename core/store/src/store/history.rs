@@ -9,7 +9,7 @@
 //! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
 //! can observe them.
 
-use super::{Entry, key::Key};
+use super::{Entry, key::Key, stamps::PackedStamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
@@ -74,6 +74,7 @@ pub(super) struct Change {
     pub before: Option<Entry>,
     /// Whether the change deletes the key.
     pub is_deletion: bool,
+    pub stamp: PackedStamp,
 }
 
 impl Change {
@@ -85,7 +86,7 @@ impl Change {
     fn hash(&self, position: u64) -> u64 {
         // The hash of an entry covers its key.
         let before = self.before.as_ref().map_or_else(|| xxh3_64(self.key.as_slice()), |entry| entry.hash);
-        hash_words([position, self.revision.0 << 1 | u64::from(self.is_deletion), before])
+        hash_words([position, self.revision.0 << 1 | u64::from(self.is_deletion), before ^ self.stamp.bits()])
     }
 }
 
@@ -229,10 +230,19 @@ impl History {
 
     /// The position of the first change in memory at this revision or later.
     pub fn first_at(&self, revision: Revision) -> Position {
-        let (mut low, mut high) = (self.freed_until, self.end);
+        self.search(self.freed_until, |change| change.revision < revision)
+    }
+
+    /// The position of the first retained change that fails `is_before`, which must hold for a prefix of the history.
+    pub fn partition_point(&self, is_before: impl Fn(&Change) -> bool) -> Position {
+        self.search(self.first, is_before)
+    }
+
+    fn search(&self, from: u64, is_before: impl Fn(&Change) -> bool) -> Position {
+        let (mut low, mut high) = (from, self.end);
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.in_memory(Position(middle)).expect("it is not freed").revision < revision {
+            if is_before(self.in_memory(Position(middle)).expect("it is not freed")) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -279,8 +289,24 @@ impl History {
         self.deleted_keys.get(key).and_then(|position| Some(self.get(*position)?.revision))
     }
 
+    /// The position at which an absent key was deleted, if that change is in memory.
+    pub fn deletion_of(&self, key: &Key) -> Option<Position> {
+        self.deleted_keys.get(key).copied()
+    }
+
+    /// The change of the same key before a retained change.
+    pub fn previous(&self, position: Position) -> Option<Position> {
+        self.get(position).and_then(|_| position.back(self.links(position).previous))
+    }
+
+    /// The first retained change of a key at `from` or later. `latest` is the key's latest change.
+    pub fn earliest_from(&self, from: Position, latest: Position) -> Option<Position> {
+        let view = ReadView { revision: Revision(0), until: from.max(self.first()) };
+        self.first_excluded(view, latest).map(|(position, _)| position)
+    }
+
     /// Adds a change. `before` is the entry that the change replaced or deleted.
-    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool) {
+    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool, stamp: PackedStamp) {
         let previous = match &before {
             Some(entry) => entry.change,
             None => self.deleted_keys.remove(&key).unwrap_or(Position::NONE),
@@ -289,7 +315,7 @@ impl History {
             self.deleted_keys.insert(key.clone(), self.end());
         }
         let links = self.link(previous);
-        let change = Change { revision, key, before, is_deletion };
+        let change = Change { revision, key, before, is_deletion, stamp };
         let (weight, hash) = (change.weight(), change.hash(self.end));
         self.bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_add(hash);
@@ -310,11 +336,11 @@ impl History {
     }
 
     /// Adds a change from a snapshot. Returns false if its revision is out of order or compacted.
-    pub fn restore(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool) -> bool {
+    pub fn restore(&mut self, Change { revision, key, before, is_deletion, stamp }: Change) -> bool {
         if revision < self.latest().max(self.compacted) {
             return false;
         }
-        self.push(revision, key, before, is_deletion);
+        self.push(revision, key, before, is_deletion, stamp);
         true
     }
 
@@ -362,6 +388,10 @@ impl History {
 
     /// The first change of a key that `view` does not include, if there is one. `latest` is the key's latest change.
     pub fn first_after(&self, view: ReadView, latest: Position) -> Option<&Change> {
+        self.first_excluded(view, latest).map(|(_, change)| change)
+    }
+
+    fn first_excluded(&self, view: ReadView, latest: Position) -> Option<(Position, &Change)> {
         let later = |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
         let (mut position, mut change) = (latest, later(latest)?);
         loop {
@@ -369,7 +399,7 @@ impl History {
             let earlier = |distance| position.back(distance).and_then(|earlier| Some((earlier, later(earlier)?)));
             match earlier(skip).or_else(|| earlier(previous)) {
                 Some(earlier) => (position, change) = earlier,
-                None => return Some(change),
+                None => return Some((position, change)),
             }
         }
     }

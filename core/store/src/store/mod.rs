@@ -2,6 +2,8 @@
 //!
 //! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
 
+mod authors;
+mod changes;
 mod cost;
 mod entries;
 mod events;
@@ -13,13 +15,15 @@ mod quota;
 mod read;
 mod restore;
 mod snapshot;
+mod stamps;
+mod table;
 mod users;
 
 pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 
 use crate::{
-    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits,
+    Keys, List, Metadata, NEEDS_INSIGHT_LEVEL, Operation, Pair, Range, Watch, WorkLimits,
     auth::NEEDS_UPGRADE,
     is_refresh,
     reply::{self, Writer},
@@ -30,7 +34,8 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, USERS_LEVEL,
+    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, INSIGHT_LEVEL, LeaseId, Revision, Span, Time, USERS_LEVEL,
+    UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -39,6 +44,7 @@ use iosdb_core::{
 };
 use key::Key;
 use leases::Leases;
+use stamps::{PackedStamp, Stamps};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Limits for client requests, in bytes.
@@ -109,6 +115,7 @@ pub struct Store {
     /// The alarms that operators have raised, at most [`ALARMS_MAX`].
     alarms: BTreeSet<Alarm>,
     users: users::Users,
+    stamps: Stamps,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
 }
 
@@ -119,16 +126,17 @@ struct Entry {
     metadata: Metadata,
     /// The history position of the change that wrote this entry.
     change: Position,
+    stamp: PackedStamp,
     /// Hash of the key and the whole entry.
     hash: u64,
 }
 
 impl Entry {
-    fn new(key_hash: u64, value: Box<[u8]>, metadata: Metadata, change: Position) -> Self {
+    fn new(key_hash: u64, value: Box<[u8]>, metadata: Metadata, change: Position, stamp: PackedStamp) -> Self {
         let Metadata { created, modified, version, lease } = metadata;
         let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
-        let hash = xxh3_64_with_seed(&value, words);
-        Self { value, metadata, change, hash }
+        let hash = xxh3_64_with_seed(&value, words ^ stamp.bits());
+        Self { value, metadata, change, stamp, hash }
     }
 
     fn weight(&self, key: &Key) -> u64 {
@@ -169,6 +177,7 @@ impl Store {
             reserved_bytes: 0,
             alarms: BTreeSet::new(),
             users: users::Users::default(),
+            stamps: Stamps::new(&work_limits),
             snapshot_progress: None,
         }
     }
@@ -268,6 +277,15 @@ impl Service for Store {
 
     fn set_level(&mut self, level: u32) {
         self.users.has_level = level >= USERS_LEVEL;
+        self.stamps.has_level = level >= INSIGHT_LEVEL;
+    }
+
+    fn time_of_day(&self) -> Option<UnixTime> {
+        Some(self.stamps.now)
+    }
+
+    fn set_time_of_day(&mut self, time: UnixTime) {
+        self.stamps.set_time(time, self.revision);
     }
 
     #[inline]
@@ -317,6 +335,7 @@ impl Service for Store {
     }
 
     fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        self.stamps.begin(at.caller);
         self.execute(at, request, reply);
     }
 
@@ -342,6 +361,9 @@ impl Service for Store {
     }
 
     fn query_cost(&self, request: &[u8]) -> usize {
+        if let Some(Operation::Changes(_)) = List::new(request).items().next() {
+            return self.page_visits();
+        }
         let is_short =
             |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }) | Operation::Auth(_));
         if List::new(request).items().all(is_short) { 0 } else { self.len() }
@@ -355,6 +377,9 @@ impl Service for Store {
         }
         if access == Access::Write && !self.users.is_available() && Operation::auth_of(request).is_some() {
             return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
+        }
+        if access == Access::Write && Operation::needs_insight_level(request) && !self.has_insight_level() {
+            return Err(RequestError::Invalid(NEEDS_INSIGHT_LEVEL.to_string()));
         }
         self.check_sizes(List::new(request))?;
         self.check_alarms(List::new(request))
@@ -442,6 +467,7 @@ impl Service for Store {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         let state = self.users.hash_with(state);
+        let state = self.stamps.hash_with(state);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -449,7 +475,9 @@ impl Service for Store {
         let entries = || self.entries.range(core::ops::Bound::Unbounded);
         let mut hash_sum = 0_u64;
         for (key, entry) in entries() {
-            let hash = Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change).hash;
+            let hash =
+                Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change, entry.stamp)
+                    .hash;
             hash_sum = hash_sum.wrapping_add(hash);
             audit::compare("entry of a key", self.entries.get(key.as_slice()), Some(entry))?;
         }
@@ -462,6 +490,7 @@ impl Service for Store {
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
         self.users.audit(has_snapshot, |lease| self.leases.exists(lease))?;
         self.audit_quotas()?;
+        self.audit_stamps(has_snapshot)?;
         self.history.audit(has_snapshot)
     }
 

@@ -71,6 +71,8 @@ impl Store {
                 writer.auth(self.users.query(request, self.log_time));
                 Ok(())
             }
+            Operation::Changes(query) => self.read_changes(&query, writer),
+            Operation::RevisionAt { time } => self.revision_at(time).map(|it| writer.number(it.0.cast_signed())),
             _ => Err(ExecutionError::Malformed),
         }
     }

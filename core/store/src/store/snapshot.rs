@@ -3,9 +3,10 @@
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! users   40 to 46, if there ever was a user or role: see [`super::users`]
+//! stamps  20 to 22, if a batch had a time of day: the clock, the authors, and the stamps of leases
 //! lease   01  id  ttl  end                                                                  in the order of ids
-//! entry   02  key  created  modified  version  lease  change  value                         in the order of keys
-//! change  03  revision  is_deletion u8  key  existed u8  [previous entry, without its key]        oldest first
+//! entry   02  key  created  modified  version  lease  change  [stamp]  value                in the order of keys
+//! change  03  revision  is_deletion u8  [stamp]  key  existed u8  [previous entry, without its key]   oldest first
 //! ```
 //! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
 //! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
@@ -15,6 +16,7 @@ use super::{
     history::{Change, History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
+    stamps::{CLOCK, GRANT, Stamps},
 };
 use crate::{
     Metadata,
@@ -52,6 +54,7 @@ pub(super) struct SnapshotProgress {
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
     stage: SnapshotStage,
+    has_stamps: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +69,7 @@ impl Store {
         self.leases.snapshot_begin();
         self.history.snapshot_begin();
         self.users.capture(true);
+        self.stamps.capture(true);
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
@@ -73,8 +77,9 @@ impl Store {
             push_words(&mut head, [self.leases.id_counter]);
             self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         }
-        let entries = Capture::begin();
-        self.snapshot_progress = Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases });
+        let (entries, has_stamps) = (Capture::begin(), self.stamps.now.is_known());
+        self.snapshot_progress =
+            Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases, has_stamps });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
@@ -86,6 +91,10 @@ impl Store {
         if let Some(captured) = self.users.snapshot_next(part) {
             return captured;
         }
+        if let Some(captured) = self.stamps.snapshot_next(part) {
+            return captured;
+        }
+        let has_stamps = snapshot_progress.has_stamps;
         let (captured, next) = match snapshot_progress.stage {
             SnapshotStage::Leases => {
                 let take = |lease: LeaseId, expiry: Expiry| {
@@ -98,12 +107,13 @@ impl Store {
                 let first = |from: Bound<&Key>| self.entries.range(from).next();
                 let take = |key: &Key, entry: &Entry| {
                     part.push(ENTRY);
-                    encode_entry(part, key, entry);
+                    push_bytes(part, key.as_slice());
+                    encode_value(part, entry, has_stamps);
                 };
                 (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let captured = self.history.snapshot_next(|change| encode_change(part, change));
+                let captured = self.history.snapshot_next(|change| encode_change(part, change, has_stamps));
                 if captured == Captured::End {
                     self.end_snapshot();
                 }
@@ -122,6 +132,7 @@ impl Store {
         self.leases.snapshot_end();
         self.history.snapshot_end();
         self.users.capture(false);
+        self.stamps.capture(false);
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -155,53 +166,61 @@ impl Store {
             ENTRY => {
                 let key = part.bytes()?;
                 let (key_hash, key) = (xxh3_64(key), Key::new(key));
-                let entry = decode_value(key_hash, &mut part)?;
+                let entry = decode_value(key_hash, &mut part, &self.stamps)?;
                 let lease = entry.metadata.lease;
                 let is_next = self.entries.last_key().is_none_or(|last| *last < key);
                 if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
                     return None;
                 }
+                self.stamps.authors.count(entry.stamp.author(), 1, Revision(0));
                 self.create(key, key_hash, entry);
                 Some(())
             }
             CHANGE => {
                 let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
-                let key = part.bytes()?;
-                let before = if part.flag()? { Some(decode_value(xxh3_64(key), &mut part)?) } else { None };
+                let (stamp, key) = (self.stamps.decode(&mut part)?, part.bytes()?);
+                let before =
+                    if part.flag()? { Some(decode_value(xxh3_64(key), &mut part, &self.stamps)?) } else { None };
+                for stamp in before.iter().map(|entry| entry.stamp).chain([stamp]) {
+                    self.stamps.authors.count(stamp.author(), 0, revision);
+                }
+                let change = Change { revision, key: Key::new(key), before, is_deletion, stamp };
                 let is_valid = part.is_empty() && revision <= self.revision;
-                (is_valid && self.history.restore(revision, Key::new(key), before, is_deletion)).then_some(())
+                (is_valid && self.history.restore(change)).then_some(())
             }
+            tag @ CLOCK..=GRANT => self.stamps.restore(tag, &mut part),
             tag => self.users.restore(tag, part.rest()).map(|()| self.count_new_quotas()),
         }
     }
 }
 
-fn encode_entry(part: &mut Vec<u8>, key: &Key, entry: &Entry) {
-    push_bytes(part, key.as_slice());
-    encode_value(part, entry);
-}
-
-/// Encodes all of an entry except its key: the metadata, the history position and the value.
-fn encode_value(part: &mut Vec<u8>, entry: &Entry) {
+/// Encodes all of an entry except its key: the metadata, the history position, the stamp and the value.
+fn encode_value(part: &mut Vec<u8>, entry: &Entry, has_stamps: bool) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
+    if has_stamps {
+        part.extend_from_slice(&entry.stamp.0);
+    }
     part.extend_from_slice(&entry.value);
 }
 
-fn encode_change(part: &mut Vec<u8>, change: &Change) {
+fn encode_change(part: &mut Vec<u8>, change: &Change, has_stamps: bool) {
     part.push(CHANGE);
     push_words(part, [change.revision.0]);
     part.push(u8::from(change.is_deletion));
+    if has_stamps {
+        part.extend_from_slice(&change.stamp.0);
+    }
     push_bytes(part, change.key.as_slice());
     part.push(u8::from(change.before.is_some()));
     if let Some(before) = &change.before {
-        encode_value(part, before);
+        encode_value(part, before, has_stamps);
     }
 }
 
 /// Decodes what [`encode_value`] wrote.
-fn decode_value(key_hash: u64, part: &mut Cursor<'_>) -> Option<Entry> {
+fn decode_value(key_hash: u64, part: &mut Cursor<'_>, stamps: &Stamps) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
-    let change = Position(part.u64()?);
-    Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change))
+    let (change, stamp) = (Position(part.u64()?), stamps.decode(part)?);
+    Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change, stamp))
 }

@@ -14,6 +14,7 @@ mod quota;
 mod restore;
 mod sessions;
 mod snapshot;
+mod stamps;
 
 const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
                          read-only request sorted by key";
@@ -92,6 +93,12 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
             format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
         }
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
+        OperationReply::Changes(page) => {
+            let show = |it: StampedEvent<'_>| {
+                format!("{} at {} by {}", show_pair(&it.event.pair), it.stamp.time.0, it.stamp.author)
+            };
+            page.changes.items().map(show).collect::<Vec<_>>().join(", ")
+        }
         OperationReply::Done => String::from("done"),
         OperationReply::Auth(reply) => format!("{reply:?}"),
     }
@@ -603,6 +610,8 @@ fn malformed_requests_are_rejected() {
         Operation::Revoke { lease: LeaseId(1) },
         Operation::ShowLease { lease: LeaseId(1), keys: true },
         Operation::Leases { from: LeaseId(1) },
+        Operation::Changes(ChangeQuery::new(Keys::One(b"k"))),
+        Operation::RevisionAt { time: UnixTime(7) },
         Operation::Compact { revision: Revision(1) },
         Operation::RaiseRevision { revision: Revision(1) },
         Operation::Alarm { alarm: Alarm { member: 7, kind: iosdb_core::message::AlarmKind::Corrupt }, is_active: true },

@@ -78,7 +78,7 @@ kinds! {
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
-        AllowRewrites AllowLarge Alarm Auth
+        AllowRewrites AllowLarge Alarm Auth Changes RevisionAt
     };
     // `RenewToken` is not a goal: a token is renewed only after minutes.
     AuthRequest<'_> {
@@ -97,12 +97,15 @@ kinds! {
         RangeContinuation RangeInsideTransaction
         PutKeepsValue PutWithLease PutPrevious DeleteLimit DeletePrevious SequentialWithLease CompareInterval
         NestedTransaction GrantWithId GrantWithoutId ShowLeaseKeys LeasesFrom AlarmRaised AlarmCleared WatchPrevious
-        WatchNoPuts WatchNoDeletes WatchStale
+        WatchNoPuts WatchNoDeletes WatchStale ChangesNewestFirst ChangesCursor
     };
-    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done Auth };
+    OperationReply<'_> {
+        Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done Auth Changes
+    };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
+        TimeTooOld
     } never { Malformed OverQuota TooManyLeases };
     // The recipes whose claims were held. `Report::Leader` stands for the remaining recipe, the observer.
     ClaimKind { Lock Election Semaphore Lease Contender };

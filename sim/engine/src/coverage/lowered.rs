@@ -60,6 +60,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("watch_response_bytes", 1..=512, Cost::Nothing),
     limit("watch_bytes_per_step", 1..=1024, Cost::Nothing),
     limit("scanned_changes", 1..=8, Cost::Nothing),
+    limit("authors", 1..=4, Cost::Nothing),
     limit("queue_bytes", 1..=512, Cost::Refusals),
     limit("ready_read_bytes", 1..=256, Cost::Refusals),
     limit("slow_client_bytes", 1..=64, Cost::Refusals),

@@ -35,6 +35,8 @@ pub(super) enum StoreOption {
     WatchNoPuts,
     WatchNoDeletes,
     WatchStale,
+    ChangesNewestFirst,
+    ChangesCursor,
 }
 
 impl Coverage {
@@ -86,7 +88,12 @@ impl Coverage {
                 self.record_variant(&alarm.kind);
                 self.record_variant(if is_active { &AlarmRaised } else { &AlarmCleared });
             }
+            Operation::Changes(query) => self.record_options([
+                (StoreOption::ChangesNewestFirst, query.newest_first),
+                (StoreOption::ChangesCursor, query.cursor.is_some()),
+            ]),
             Operation::Increment { key: _, by: _ }
+            | Operation::RevisionAt { time: _ }
             | Operation::Refresh { leases: _ }
             | Operation::Revoke { lease: _ }
             | Operation::Compact { revision: _ }

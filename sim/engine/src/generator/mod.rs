@@ -240,7 +240,8 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     short_queues(draw, &kinds, &mut scenario);
     // These draws change the cluster settings, so they come before any dry run.
     scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
-    scenario.cluster.upgrades = Draw::substream(seed, Substream::Upgrades).one_in(8);
+    let versions = &mut Draw::substream(seed, Substream::Upgrades);
+    (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (versions.one_in(8), !versions.one_in(4));
     limits::keep_snapshots_short(&mut scenario);
     match draw.range(0, 7) {
         0 if !calm => faults_at_points(draw, &mut scenario),
@@ -585,6 +586,7 @@ pub(super) mod tests {
         "lease=off",
         "replace n",
         "upgrades=on",
+        "wall_clocks=on",
         "level=3",
         "users=on",
         "spares=",

@@ -334,6 +334,7 @@ impl EventKind {
             | Note::LimitReached(_)
             | Note::Admin { .. }
             | Note::Audit { .. }
+            | Note::Timed { .. }
             | Note::Denied { .. }
             | Note::Whole => return None,
         })

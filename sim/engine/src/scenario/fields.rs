@@ -209,6 +209,7 @@ record! { Cluster {
     "spares" => spares;
     "restored" => restored;
     "upgrades" => upgrades;
+    "wall_clocks" => wall_clocks;
     "client_retry" => client_retry;
     "client_deadline" => client_deadline;
     "before_force" => suggest_election_after;
@@ -264,6 +265,7 @@ record! { Cluster {
     "key_passes" => store_limits.key_passes;
     "expired_keys" => store_limits.expired_keys;
     "scanned_changes" => store_limits.scanned_changes;
+    "authors" => store_limits.authors;
     "client_in_flight" => client_in_flight;
     "client_operations" => client_operations;
     "watch_credit" => watch_credit;

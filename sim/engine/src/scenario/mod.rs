@@ -155,6 +155,8 @@ pub struct Cluster {
     /// Whether the run includes a rolling upgrade: at each start, a member runs either the newest version or an older
     /// one that is compatible with its data directory.
     pub upgrades: bool,
+    /// Whether members know the time of day, from clocks that differ and jump. Changes then have times and authors.
+    pub wall_clocks: bool,
     /// The local settings of every member.
     pub options: Options,
     pub store_limits: WorkLimits,
@@ -209,6 +211,7 @@ impl Default for Cluster {
             spares: 0,
             restored: false,
             upgrades: false,
+            wall_clocks: false,
             options: Options {
                 // Simulated disks are in memory, and segments are small so that a run fills several of them.
                 journal: JournalOptions {

@@ -151,7 +151,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
         "cluster application=none",
         "line 2: unknown key \"application\"; there are nodes, quorum, window, index_exclusivity, \
          implicit_commit, clients, known_members, lease, session_ttl, history_bytes, quota_bytes, spares, restored, \
-         upgrades, client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
+         upgrades, wall_clocks, client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
          max_batch_bytes, batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, \
          queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
          segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
@@ -161,7 +161,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          sessions, log_memory_bytes, \
          cached_reply_bytes, batch_reply_bytes, reply_bytes, range_keys, request_keys, deletion_bytes, \
          key_passes, \
-         expired_keys, scanned_changes, client_in_flight, client_operations, watch_credit, \
+         expired_keys, scanned_changes, authors, client_in_flight, client_operations, watch_credit, \
          gateway_unread_bytes_max, gateway_watch_credit_bytes, gateway_fragment_bytes, gateway_refresh_batch_max, \
          gateway_ended_watches_max, gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \
          gateway_calls_max, gateway_inbox_bytes_max, gateway_reply_bytes_max",

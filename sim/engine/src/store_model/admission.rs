@@ -92,6 +92,8 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         Operation::Range(_)
         | Operation::ShowLease { .. }
         | Operation::Leases { .. }
+        | Operation::Changes(_)
+        | Operation::RevisionAt { .. }
         | Operation::Refresh { .. }
         | Operation::Auth(_)
         | Operation::Alarm { .. } => false,

@@ -105,6 +105,10 @@ impl<'a> Execution<'a> {
             }
             Operation::ShowLease { lease, keys } => return self.show_lease(lease, keys),
             Operation::Leases { from } => return Ok(self.list_leases(from)),
+            Operation::Changes(query) => return self.model.change_page(self.before, query),
+            Operation::RevisionAt { time } => {
+                return Ok(tagged_numbers(4, &[self.model.revision_at(self.before, time)?.0]));
+            }
             Operation::Revoke { lease } => {
                 self.lease(lease)?;
                 self.end_lease(lease);
@@ -274,13 +278,13 @@ impl<'a> Execution<'a> {
             *next_lease_id = next_lease_id.map(|_| id.0 + 1);
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
-        leases.insert(id, Lease { ttl, end: *log_time + ttl, owner: self.user });
+        leases.insert(id, Lease { ttl, end: *log_time + ttl, owner: self.user, stamp: self.before.stamp });
         Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }
 
     fn refresh(&mut self, id: LeaseId) -> Span {
-        let Ok(Lease { ttl, owner, .. }) = self.lease(id) else { return Span::ZERO };
-        self.state.leases.insert(id, Lease { ttl, end: self.state.log_time + ttl, owner });
+        let Ok(lease @ Lease { ttl, .. }) = self.lease(id) else { return Span::ZERO };
+        self.state.leases.insert(id, Lease { end: self.state.log_time + ttl, ..lease });
         ttl
     }
 

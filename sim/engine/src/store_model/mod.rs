@@ -8,6 +8,7 @@ mod admission;
 mod execution;
 mod random_requests;
 mod reads;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -16,10 +17,11 @@ pub use random_requests::{RandomRequests, is_random_key, random_key};
 pub use users::Users;
 
 use execution::Execution;
-use iosdb_core::{CallerRef, Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
+use iosdb_core::{CallerRef, Index, LeaseId, Revision, Span, Time, UnixTime, message::Alarm, service::Service};
 use iosdb_store::{
-    Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
+    Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
 };
+use stamps::ModelStamp;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -54,6 +56,7 @@ struct Lease {
     ttl: Span,
     end: Time,
     owner: Option<u64>,
+    stamp: ModelStamp,
 }
 
 /// The store at one point of the log.
@@ -63,6 +66,10 @@ pub struct State {
     /// The oldest revision that can be read and watched.
     pub oldest: Revision,
     log_time: Time,
+    /// The stamp for the next change.
+    stamp: ModelStamp,
+    /// The first time of day, and the revision at that moment.
+    first_time: (UnixTime, Revision),
     entries: Entries,
     leases: BTreeMap<LeaseId, Lease>,
     /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
@@ -83,6 +90,10 @@ pub struct StoreModel {
     copies: BTreeMap<Revision, Entries>,
     /// All changes, including the compacted ones.
     changes: Vec<Change>,
+    /// The stamp of each revision that changed a key.
+    stamps: BTreeMap<Revision, ModelStamp>,
+    /// All authors that there ever were, encoded.
+    authors: Vec<Vec<u8>>,
     /// The revision and the size in bytes of each change that is not compacted.
     history: VecDeque<(Revision, u64)>,
     history_bytes: u64,
@@ -177,6 +188,8 @@ impl StoreModel {
             state: State { revision: Revision(1), ..State::default() },
             copies: BTreeMap::from([(Revision(0), Entries::default())]),
             changes: Vec::new(),
+            stamps: BTreeMap::new(),
+            authors: vec![encode_list(&[Author::Unknown])],
             history: VecDeque::new(),
             history_bytes: 0,
             history_bytes_max: u64::MAX,
@@ -223,6 +236,7 @@ impl StoreModel {
                 self.reach("expired_keys");
                 break;
             }
+            self.set_author(Author::LeaseExpiry);
             let mut execution = Execution::new(self, &self.state);
             execution.end_lease(lease);
             work += 1 + execution.changes.len();
@@ -274,6 +288,7 @@ impl StoreModel {
         }
         if has_changes {
             self.state.revision = before.revision.next();
+            self.stamps.insert(self.state.revision, self.state.stamp);
             self.copies.insert(self.state.revision, self.state.entries.clone());
         }
         while let Some(&(revision, bytes)) = self.history.front() {

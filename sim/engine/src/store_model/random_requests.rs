@@ -8,11 +8,12 @@ use super::State;
 use crate::subject::Random;
 use iosdb_core::{
     LeaseId, Revision, Span,
+    backup::RESTORE_GAP,
     message::{Alarm, AlarmKind},
 };
 use iosdb_store::{
-    Codec, Compare, Keys, List, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
-    encode_list,
+    ChangeQuery, Codec, Compare, Keys, List, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy,
+    Target, encode_list,
 };
 
 /// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
@@ -76,6 +77,28 @@ impl RandomRequests<'_> {
             request = encode_list(&[Operation::If { compares: List::new(&[]), then, otherwise }]);
         }
         request
+    }
+
+    /// A read of the history, by keys or by time.
+    pub fn history_request(&mut self) -> Vec<u8> {
+        if self.one_in(3) {
+            let age_max = *self.random.pick(&[2, 50, 2000]);
+            let time = self.state.stamp.time - Span::millis(self.random.below(age_max));
+            return encode_list(&[Operation::RevisionAt { time }]);
+        }
+        // There are about as many changes as revisions since the start of the cluster.
+        let cursor = 1 + self.random.below(2 * (self.state.revision.0 % RESTORE_GAP) + 1);
+        encode_list(&[Operation::Changes(ChangeQuery {
+            keys: self.keys(),
+            first: if self.one_in(3) { self.revision() } else { Revision(0) },
+            last: if self.one_in(3) { self.revision() } else { Revision(u64::MAX) },
+            newest_first: !self.one_in(3),
+            cursor: self.one_in(3).then_some(cursor),
+            // A longer page would be large enough to change the load.
+            limit: self.limit().min(8),
+            value_bytes: self.limit(),
+            previous: self.one_in(2),
+        })])
     }
 
     fn one_in(&mut self, count: u64) -> bool {

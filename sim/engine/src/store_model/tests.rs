@@ -3,9 +3,9 @@
 use super::*;
 use crate::{choice::Chooser, subject::Random};
 use iosdb_core::{
-    Configuration, ConfigurationDraft,
+    Caller, Configuration, ConfigurationDraft,
     message::Refusal,
-    service::{Access, ApplyContext, Captured},
+    service::{Access, ApplyContext, Captured, EventCursor},
 };
 use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
 
@@ -19,12 +19,14 @@ struct Comparison {
 
 impl Comparison {
     fn new(seed: u64, history_bytes: u64, quota_bytes: u64) -> Self {
-        let mut store = Store::new(Limits { quota_bytes, ..Limits::default() });
+        let lowered = WorkLimits { authors: 6, scanned_changes: 1, ..WorkLimits::DEFAULT };
+        let work_limits = if seed % 2 == 1 { lowered } else { WorkLimits::DEFAULT };
+        let mut store = Store::with_work_limits(Limits { quota_bytes, ..Limits::default() }, work_limits);
         let draft = crate::scenario::Cluster::default().configuration().unwrap().draft().clone();
         store.configure(&Configuration::new(ConfigurationDraft { history_bytes, ..draft }).unwrap());
         Self {
             store,
-            model: StoreModel::new(WorkLimits::DEFAULT, quota_bytes),
+            model: StoreModel::new(work_limits, quota_bytes),
             choose: Chooser::new(seed),
             history_bytes,
             batches: 0,
@@ -34,8 +36,9 @@ impl Comparison {
     fn run_random(&mut self) {
         let (random, state) = (Random::new(self.choose, 0, self.batches), self.model.state());
         let granted_lease = state.leases.keys().next().copied().unwrap_or(LeaseId::NONE);
-        let request =
-            RandomRequests { random, state, granted_lease, raises_alarms: true, aligns_leases: false }.request();
+        let mut requests = RandomRequests { random, state, granted_lease, raises_alarms: true, aligns_leases: false };
+        let reads_history = state.stamp.time.is_known() && self.batches.is_multiple_of(5);
+        let request = if reads_history { requests.history_request() } else { requests.request() };
         self.run(&request);
     }
 
@@ -56,18 +59,31 @@ impl Comparison {
         assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
         let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
         let log_time = Time::ZERO + Span::millis(10 * index.0);
-        let at = ApplyContext { index, position: 0, log_time, caller: Default::default() };
+        let mut random = Random::new(self.choose, 1, self.batches);
+        let caller = Caller::from_address(([10, 0, 0, random.below(8) as u8], 1).into());
+        let caller =
+            caller.with_user(random.pick::<&str>(&["", "ada"])).unwrap().with_program(random.pick(&["", "a", "b"]));
+        let at = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
+        // The first batches are from before an upgrade.
+        let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
+        self.store.set_time_of_day(time);
+        self.model.set_time_of_day(time);
         self.store.advance(&at);
         self.model.begin_batch(log_time, self.history_bytes);
         if refusal.is_none() {
             reply.clear();
+            self.model.set_author(Author::of(at.caller));
             self.store.apply(&at, request, &mut reply);
             assert_eq!(Reply::decode(&reply), Reply::decode(&self.model.write(index, 0, request)), "{operations:?}");
         }
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
+        assert_eq!(self.model.stamp_difference(self.model.state(), &self.store), None, "{operations:?}");
         let (first_revision, mut events) = (first_revision.max(self.store.oldest()), Vec::new());
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
-        self.store.events(&watch, first_revision.into(), usize::MAX, &mut events);
+        let mut from = EventCursor::from(first_revision);
+        while from.revision <= self.store.revision() {
+            from = self.store.events(&watch, from, usize::MAX, &mut events);
+        }
         let expected = self.model.changes_in(first_revision, self.store.revision().next());
         assert_eq!(List::new(&events).items().map(Change::of).collect::<Vec<_>>(), expected, "{operations:?}");
     }

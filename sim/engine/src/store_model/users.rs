@@ -226,6 +226,8 @@ impl Rights<'_> {
             Operation::Refresh { leases } => leases.items().all(|lease| self.own(lease)),
             Operation::Revoke { lease } => self.own(lease),
             Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
+            Operation::Changes(query) => self.cover(query.keys, Allow::Read),
+            Operation::RevisionAt { .. } => true,
             Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
             Operation::Alarm { .. } => self.include(Right::Operate),

@@ -1,7 +1,7 @@
 //! Wraps any replicated service in a single type, so that the simulator needs no type parameter.
 
 use iosdb_core::{
-    CallerRef, Configuration, Revision, Time,
+    CallerRef, Configuration, Revision, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -83,6 +83,14 @@ iosdb_core::count_methods! {
 
         fn revision(&self) -> Revision {
             delegate!(self, service => service.revision())
+        }
+
+        fn time_of_day(&self) -> Option<UnixTime> {
+            delegate!(self, service => service.time_of_day())
+        }
+
+        fn set_time_of_day(&mut self, time: UnixTime) {
+            delegate!(self, service => service.set_time_of_day(time));
         }
 
         fn advance(&mut self, at: &ApplyContext) {

@@ -219,11 +219,13 @@ impl World {
         let mut outputs = mem::take(&mut self.outputs);
         let step_start = self.begin_model_step(id, &input);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
+        let wall_clock = self.scenario.cluster.wall_clocks.then(|| self.wall_clock(id));
         let process = &mut self.processes[usize::from(id.0)];
         let Some(node) = &mut process.node else { return self.outputs = outputs };
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
-        if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
+        let time_of_day = time_of_day.filter(|_| node.origin().is_waiting());
+        if let Some(time_of_day) = time_of_day.or(wall_clock.map(|unix_ns| Input::TimeOfDay { unix_ns })) {
             node.step(local_time, time_of_day, &mut outputs);
         }
         let options = &self.scenario.cluster.options;
@@ -235,6 +237,7 @@ impl World {
         }
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
+        wall_clock.into_iter().for_each(|unix_ns| self.record_proposal_times(unix_ns, &outputs));
         self.end_model_step(id, step_start, &outputs);
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();

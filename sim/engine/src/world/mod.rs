@@ -95,6 +95,7 @@ mod trace;
 pub mod trace_event;
 mod users;
 mod waiters;
+mod wall_clocks;
 mod watches;
 
 use crate::{

@@ -19,11 +19,12 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Batch, Caller, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId, Time,
+    UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Refusal, RequestKey},
     rights::Action,
 };
-use iosdb_store::{BriefReply, List, Operation, OperationReply, Reply};
+use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -36,6 +37,8 @@ pub struct ModelCheck {
     pub writes: BTreeMap<WriteKey, Write>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
+    /// The wall clock of each batch's leader.
+    pub proposal_times: BTreeMap<Digest, UnixTime>,
 }
 
 #[derive(Debug)]
@@ -66,7 +69,7 @@ impl Default for ModelCheck {
 impl ModelCheck {
     pub fn new(model: StoreModel) -> Self {
         let states = vec![(Index::ZERO, model.state().clone())];
-        Self { model, states, writes: BTreeMap::new(), reads: BTreeMap::new() }
+        Self { model, states, writes: BTreeMap::new(), reads: BTreeMap::new(), proposal_times: BTreeMap::new() }
     }
 
     /// Models a backup in which these requests have taken effect, and whose cluster continues after `index`.
@@ -165,17 +168,19 @@ impl World {
 
     /// Executes in the model the batches that member `id` is the first to execute.
     fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
-        let mut requests = Vec::new();
+        let (mut requests, mut timed) = (Vec::new(), None);
         for output in outputs {
             match *output {
                 Output::Note(Note::Executed { position, session, sequence, .. }) => {
                     requests.push((position, (session, sequence)));
                 }
+                Output::Note(Note::Timed { ref batch }) => timed = Some(batch),
                 Output::Note(Note::Applied { index, digest, log_time, .. }) => {
                     if index > self.model_check.last_index() {
-                        self.execute_batch(id, index, (digest, log_time), &requests)?;
+                        self.execute_batch(id, index, (digest, log_time, timed), &requests)?;
                     }
                     requests.clear();
+                    timed = None;
                 }
                 _ => {}
             }
@@ -188,13 +193,16 @@ impl World {
         &mut self,
         id: NodeId,
         index: Index,
-        (digest, log_time): (Digest, Time),
+        (digest, log_time, timed): (Digest, Time, Option<&Batch>),
         requests: &[(u32, WriteKey)],
     ) -> Result<(), String> {
         let epochs = self.ghost().epochs();
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
         let origin = self.processes[usize::from(id.0)].node.as_ref().map(|node| node.origin());
+        let time_of_day = has_log_time.then(|| self.check_time_of_day(digest, timed)).transpose()?;
+        let callers: Vec<_> =
+            timed.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
         let ModelCheck { model, states, writes, .. } = &mut self.model_check;
         if let Some(Origin::Started { index: start, first }) = origin
             && start == index
@@ -202,7 +210,8 @@ impl World {
             model.start_restored(first);
             self.change_log.begin(Revision(first));
         }
-        if has_log_time {
+        if let Some(time) = time_of_day {
+            model.set_time_of_day(time);
             model.begin_batch(log_time, history_bytes);
         }
         for (position, key @ (session, sequence)) in requests {
@@ -220,6 +229,12 @@ impl World {
                 self.report_violation(Oracle::Rights, with_readable_bytes(&text));
                 return Ok(());
             };
+            // The attempts of a write may have different authors. The batch shows which attempt it has.
+            let author = Author::of(callers.get(*position as usize).copied().unwrap_or(caller.borrowed()));
+            if write.callers.iter().all(|caller| Author::of(caller.borrowed()) != author) {
+                return Err(format!("executes request {sequence} of {session} for {author}, who never sent it"));
+            }
+            model.set_author(author);
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
             self.outcome.marks.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
@@ -290,7 +305,9 @@ impl World {
         // has no revision until the start entry is applied.
         let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());
         let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
-        let difference = self.model_check.states_during((applied, applied)).find_map(|state| state.difference(store));
+        let difference = self.model_check.states_during((applied, applied)).find_map(|state| {
+            state.difference(store).or_else(|| self.model_check.model.stamp_difference(state, store))
+        });
         difference.map_or(Ok(()), |difference| Err(format!("differs from the model at {applied}: {difference}")))
     }
 }

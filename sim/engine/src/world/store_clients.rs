@@ -84,7 +84,12 @@ impl World {
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
             let is_single = self.is_tenant(client_id) && number % 3 > 0;
-            (if is_single { requests.single_operation() } else { requests.request() }, mode)
+            if self.scenario.cluster.wall_clocks && number % 8 == 7 {
+                // Below the level of stamps, members refuse these reads in the log.
+                (requests.history_request(), mode.or(Some(ReadMode::Leader)))
+            } else {
+                (if is_single { requests.single_operation() } else { requests.request() }, mode)
+            }
         } else if has_users {
             self.schedule_store_request(client_id);
             return None;

@@ -60,7 +60,10 @@ fn histories_are_equal_only_with_the_same_changes_and_compaction() {
 fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapshotted() {
     let (mut store, mut head) = (Store::default(), Vec::new());
     let position = Position(iosdb_core::service::SNAPSHOT_COUNTER_MAX);
-    store.replace(&Key::new(b"k"), Entry::new(xxh3_64(b"k"), Box::default(), Metadata::default(), position));
+    store.replace(
+        &Key::new(b"k"),
+        Entry::new(xxh3_64(b"k"), Box::default(), Metadata::default(), position, Default::default()),
+    );
     store.prepare_restore(RestoredLeases::Keep);
     store.snapshot_begin();
     assert_eq!(store.snapshot_next(&mut head), Captured::Taken);

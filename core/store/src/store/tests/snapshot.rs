@@ -13,7 +13,12 @@ use rand_chacha::{
 };
 
 fn stamp(millis: u64) -> Stamp {
-    Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, base_index: Index::ZERO }
+    Stamp {
+        time: Time::ZERO + Span::millis(millis),
+        view: View { round: 1, node: NodeId(1) },
+        base_index: Index::ZERO,
+        time_of_day: iosdb_core::UnixTime::UNKNOWN,
+    }
 }
 
 /// A state machine that is fed random batches.

@@ -117,6 +117,9 @@ impl<'s> Check<'s> {
     fn one(&mut self, operation: Operation<'_>) -> bool {
         match operation {
             Operation::Range(range) => self.reads(range.keys),
+            Operation::Changes(query) => self.reads(query.keys),
+            // Every reply shows the current revision anyway.
+            Operation::RevisionAt { time: _ } => true,
             Operation::Put(Put { key, value: _, lease, previous }) => {
                 let may_attach = match lease {
                     PutLease::To(lease) => self.uses(lease),

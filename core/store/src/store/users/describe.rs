@@ -29,6 +29,7 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
         Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => {
             Some(with_key(operation.name(), keys.first()))
         }
+        Operation::Changes(query) => Some(with_key(operation.name(), query.keys.first())),
         _ => operation.written_key().map(|key| with_key(operation.name(), key)),
     };
     Some(detailed.unwrap_or_else(|| operation.name().into()))

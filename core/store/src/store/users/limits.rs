@@ -1,6 +1,6 @@
 //! Per-user and per-role limits, and storage quotas for key prefixes.
 
-use super::{LIMITS, QUOTA, User, Users, table::Table};
+use super::{LIMITS, QUOTA, Table, User, Users};
 use crate::{
     ExecutionError, Keys, Store,
     auth::{AuthError, FIELD_BYTES_MAX, NAMES_MAX, Quota, ROOT, Subject},

@@ -8,13 +8,13 @@ mod describe;
 mod limits;
 mod manage;
 mod roles;
-mod table;
 #[cfg(test)]
 mod tests;
 mod tokens;
 
 pub(super) use describe::{describe, summarize};
 
+use super::table::Table;
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
@@ -28,7 +28,6 @@ use iosdb_core::{
 use limits::{LimitsTable, Quotas};
 use roles::Role;
 use serde::{Deserialize, Serialize};
-use table::Table;
 use tokens::Tokens;
 
 // The tags of the snapshot parts.

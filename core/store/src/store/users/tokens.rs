@@ -1,6 +1,6 @@
 //! The hashes of the tokens that logins have issued.
 
-use super::{TOKEN, table::Table};
+use super::{TOKEN, Table};
 use crate::auth::TokenHash;
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -81,9 +81,9 @@ where
     }
 
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
-        audit::require(has_snapshot || self.capture.is_none(), "users are saved for a snapshot that has ended")?;
+        audit::require(has_snapshot || self.capture.is_none(), "rows are saved for a snapshot that has ended")?;
         let rows = self.rows.iter().map(|(key, value)| Self::measure(key, value));
         let sums = rows.fold((0_u64, 0), |sums, (hash, bytes)| (sums.0.wrapping_add(hash), sums.1 + bytes));
-        audit::compare("hash and bytes of a table of users", (self.hash, self.bytes), sums)
+        audit::compare("hash and bytes of a table", (self.hash, self.bytes), sums)
     }
 }

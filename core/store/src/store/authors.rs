@@ -1,0 +1,196 @@
+//! The table of authors. Entries, changes and leases refer to a row by its number.
+//!
+//! A row exists exactly while a current entry, a lease or a retained change refers to it, and a new row takes the
+//! lowest free number. So a snapshot needs only the names, and a member that restores it counts the references again.
+//!
+//! Clients choose their own names, so the table is bounded. A tenant gets a further row with all details only while it
+//! has fewer rows than remain free of the first three quarters. After that it gets one row with just its user or
+//! address. So a client that invents names neither hides itself nor crowds out others.
+
+use super::table::Table;
+use crate::Author;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use iosdb_core::{
+    Revision,
+    audit::{self, AuditResult},
+    fair::{Shares, Tenant},
+};
+
+/// The tag of a row in a snapshot.
+pub(super) const AUTHOR: u8 = 33;
+
+pub(super) type AuthorId = u16;
+pub(super) const ID_BITS: u32 = 14;
+pub(super) const UNKNOWN: AuthorId = 0;
+pub(super) const LEASE_EXPIRY: AuthorId = 1;
+const FIRST_ROW: AuthorId = 2;
+
+/// What refers to a row.
+#[derive(Clone, Copy, Debug, Default)]
+struct References {
+    /// Current entries and leases.
+    holders: u64,
+    /// The revision of the last change that names the row, as its author or as that of the entry that it replaced.
+    last_change: Revision,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Authors {
+    /// Each name has the lengths of address and user, one byte each, and then the parts of [`Author::from_parts`].
+    pub names: Table<AuthorId, Vec<u8>, AUTHOR>,
+    ids: BTreeMap<Vec<u8>, AuthorId>,
+    /// Indexed by id, less [`FIRST_ROW`].
+    references: Vec<References>,
+    /// The ids within `references` that have no row.
+    free: BTreeSet<AuthorId>,
+    /// The rows without holders, by their last change.
+    idle: BTreeSet<(Revision, AuthorId)>,
+    rows_by_tenant: Shares,
+    /// The name that was looked up last, and its id if it has a row. Requests of one client often follow each other.
+    recent: (Vec<u8>, Option<AuthorId>),
+}
+
+impl PartialEq for Authors {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names
+    }
+}
+
+impl Eq for Authors {}
+
+#[inline]
+fn split(name: &[u8]) -> Option<[&[u8]; 3]> {
+    let ([address_len, user_len], rest) = name.split_first_chunk()?;
+    let (address, rest) = rest.split_at_checked(usize::from(*address_len))?;
+    let (user, program) = rest.split_at_checked(usize::from(*user_len))?;
+    Some([address, user, program])
+}
+
+fn author_of(name: &[u8]) -> Author<'_> {
+    split(name).map_or(Author::Unknown, Author::from_parts)
+}
+
+fn tenant_of(name: &[u8]) -> Tenant {
+    let author = author_of(name);
+    author.user().map(Tenant::of_user).or(author.address().map(Tenant::of_address)).unwrap_or_default()
+}
+
+impl Authors {
+    pub fn get(&self, id: AuthorId) -> Author<'_> {
+        match id {
+            LEASE_EXPIRY => Author::LeaseExpiry,
+            _ => self.names.get(&id).map_or(Author::Unknown, |name| author_of(name)),
+        }
+    }
+
+    pub fn exists(&self, id: AuthorId) -> bool {
+        id < FIRST_ROW || self.names.contains_key(&id)
+    }
+
+    /// Finds or adds the row of an author. A new row lasts until [`Authors::collect`], unless something refers to it.
+    #[inline]
+    pub fn intern(&mut self, parts: [&[u8]; 3], rows_max: usize) -> AuthorId {
+        match &self.recent {
+            (name, Some(id)) if split(name) == Some(parts) => *id,
+            _ => self.find(parts).unwrap_or_else(|| self.add(parts, rows_max)),
+        }
+    }
+
+    fn find(&mut self, parts @ [address, user, program]: [&[u8]; 3]) -> Option<AuthorId> {
+        // No caller is that long, but an archive may contain anything.
+        if !(1..=usize::from(u8::MAX)).contains(&(address.len() + user.len() + program.len())) {
+            return Some(UNKNOWN);
+        }
+        let (name, id) = &mut self.recent;
+        name.clear();
+        name.extend_from_slice(&[address.len() as u8, user.len() as u8]);
+        parts.iter().for_each(|part| name.extend_from_slice(part));
+        *id = self.ids.get(name).copied();
+        *id
+    }
+
+    /// Adds the name that [`Authors::find`] has just missed, or its short form.
+    #[cold]
+    fn add(&mut self, [address, user, _]: [&[u8]; 3], rows_max: usize) -> AuthorId {
+        let rows_max = rows_max.min((1 << ID_BITS) - usize::from(FIRST_ROW));
+        if self.names.len() + self.rows_by_tenant.of(tenant_of(&self.recent.0)) >= rows_max * 3 / 4 {
+            if let Some(id) = self.find([if user.is_empty() { address } else { &[] }, user, &[]]) {
+                return id;
+            }
+            if self.names.len() >= rows_max {
+                return UNKNOWN;
+            }
+        }
+        let id = self.free.pop_first().unwrap_or(self.end());
+        self.insert(id, self.recent.0.clone());
+        id
+    }
+
+    fn end(&self) -> AuthorId {
+        FIRST_ROW + self.references.len() as AuthorId
+    }
+
+    fn insert(&mut self, id: AuthorId, name: Vec<u8>) {
+        let index = usize::from(id - FIRST_ROW);
+        self.free.extend(self.end()..id);
+        self.references.resize(self.references.len().max(index + 1), References::default());
+        self.references[index] = References::default();
+        self.idle.insert((Revision(0), id));
+        self.rows_by_tenant.add(tenant_of(&name), 1);
+        self.ids.insert(name.clone(), id);
+        self.names.set(id, Some(name));
+    }
+
+    /// Adds to the holders of a row. `change` is the revision of a change that names the row, or 0.
+    #[inline]
+    pub fn count(&mut self, id: AuthorId, added: i64, change: Revision) {
+        let Some(index) = id.checked_sub(FIRST_ROW) else { return };
+        let References { holders, last_change } = &mut self.references[usize::from(index)];
+        if *holders == 0 {
+            self.idle.remove(&(*last_change, id));
+        }
+        *holders = holders.checked_add_signed(added).expect("each holder was counted");
+        *last_change = change.max(*last_change);
+        if *holders == 0 {
+            self.idle.insert((*last_change, id));
+        }
+    }
+
+    /// Removes the rows that nothing refers to. Changes before the revision `compacted` do not count.
+    #[inline]
+    pub fn collect(&mut self, compacted: Revision) {
+        while let Some(&(last_change, id)) = self.idle.first()
+            && last_change < compacted.max(Revision(1))
+        {
+            self.idle.pop_first();
+            let name = self.names.set(id, None).expect("an idle row exists");
+            self.rows_by_tenant.subtract(tenant_of(&name), 1);
+            self.ids.remove(&name);
+            self.free.insert(id);
+            self.recent.1 = None;
+        }
+    }
+
+    /// Restores a row of a snapshot. Returns `None` if it is invalid.
+    pub fn restore(&mut self, row: &[u8]) -> Option<()> {
+        let (id, name) = self.names.decode(row)?;
+        ((self.end()..1 << ID_BITS).contains(&id) && !self.ids.contains_key(&name)).then(|| self.insert(id, name))
+    }
+
+    /// `references` has each use of an id, and whether that is a holder.
+    pub fn audit(&self, references: impl Iterator<Item = (AuthorId, bool)>, has_snapshot: bool) -> AuditResult {
+        let mut holders = BTreeMap::new();
+        for (id, is_holder) in references.filter(|(id, _)| *id >= FIRST_ROW) {
+            *holders.entry(id).or_insert(0) += u64::from(is_holder);
+        }
+        let counted = self.names.keys().map(|id| (*id, self.references[usize::from(id - FIRST_ROW)].holders));
+        audit::compare("authors and their holders", counted.collect(), holders)?;
+        audit::compare("ids of authors", self.ids.len() + self.free.len(), self.references.len())?;
+        let tenants = self.names.values().map(|name| (tenant_of(name), 1));
+        audit::compare("authors of each tenant", &self.rows_by_tenant, &tenants.collect())?;
+        self.names.audit(has_snapshot)
+    }
+}

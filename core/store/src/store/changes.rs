@@ -1,0 +1,132 @@
+//! Reads of the history, by key and by time. They see only retained changes, so all members give the same answers.
+
+use super::{Entry, Store, history::Position, key::Key, stamps::PackedStamp};
+use crate::{
+    ChangePage, ChangeQuery, Event, ExecutionError, Keys, List, StampedEvent, Watch, codec::Codec, reply::Writer,
+};
+use alloc::vec::Vec;
+use core::ops::Range;
+use iosdb_core::{Revision, UnixTime};
+
+/// The encoded changes of a page.
+struct Page<'q> {
+    query: &'q ChangeQuery<'q>,
+    bytes: Vec<u8>,
+    count: u32,
+}
+
+impl Store {
+    /// The number of changes that one page visits at most.
+    pub(super) fn page_visits(&self) -> usize {
+        self.work_limits.scanned_changes.saturating_mul(10)
+    }
+
+    /// A cursor is one more than the position between the changes that were visited and the others.
+    pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+        let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
+        let unread = match (query.newest_first, query.keys) {
+            (true, Keys::One(key)) => self.fill_from_key(&mut page, key, positions),
+            (true, _) => self.fill(&mut page, positions.rev()).map(|position| position + 1),
+            (false, _) => self.fill(&mut page, positions),
+        };
+        let (changes, cursor) = (List::new(&page.bytes), unread.map(|boundary| boundary + 1));
+        writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now: self.stamps.now });
+        Ok(())
+    }
+
+    /// Fails if a compaction has taken changes that the reader still expects.
+    fn unread_positions(&self, query: &ChangeQuery<'_>) -> Result<Range<u64>, ExecutionError> {
+        let (history, boundary) = (&self.history, query.cursor.map(|cursor| cursor.saturating_sub(1)));
+        let is_compacted = match boundary {
+            Some(boundary) if !query.newest_first => boundary < history.first().0,
+            _ => (Revision(1)..history.compacted()).contains(&query.first),
+        };
+        if is_compacted {
+            return Err(ExecutionError::Compacted(history.compacted()));
+        }
+        let start = history.partition_point(|change| change.revision < query.first).0;
+        let end = history.partition_point(|change| change.revision <= query.last).0;
+        Ok(if query.newest_first {
+            start..end.min(boundary.unwrap_or(end))
+        } else {
+            start.max(boundary.unwrap_or(0))..end
+        })
+    }
+
+    /// Adds the selected changes at `positions`. Returns the first position that is left for the next page.
+    fn fill(&self, page: &mut Page<'_>, positions: impl Iterator<Item = u64>) -> Option<u64> {
+        let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
+        for (visited, position) in positions.map(Position).enumerate() {
+            let change = self.history.get(position).expect("only retained changes are read");
+            if visited == self.page_visits()
+                || watch.keys.contains(change.key.as_slice())
+                    && !self.add(page, self.event(&watch, position, change), change.stamp)
+            {
+                return Some(position.0);
+            }
+        }
+        None
+    }
+
+    /// Follows the links of one key backwards, so the changes of other keys cost nothing. Returns the end of the
+    /// positions that are left for the next page.
+    fn fill_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
+        let (history, current) = (&self.history, self.entries.get(key));
+        let latest = current.map(|entry| entry.change).or_else(|| history.deletion_of(&Key::new(key)))?;
+        let newest =
+            history.earliest_from(Position(positions.end), latest).map_or(Some(latest), |it| history.previous(it));
+        let chain = core::iter::successors(newest, |position| history.previous(*position)).map(|position| position.0);
+        if let Some(position) = self.fill(page, chain.take_while(|position| positions.contains(position))) {
+            return Some(position + 1);
+        }
+        let oldest = history.earliest_from(history.first(), latest).and_then(|position| history.get(position));
+        let is_selected = |entry: &&Entry| {
+            let is_unread = page.query.cursor.is_none_or(|cursor| entry.change.0 < cursor.saturating_sub(1));
+            is_unread && page.query.first == Revision(0) && entry.metadata.modified <= page.query.last
+        };
+        let entry = oldest.map_or(current, |change| change.before.as_ref()).filter(is_selected)?;
+        let event = Event { revision: entry.metadata.modified, pair: entry.pair(key), deleted: false, previous: None };
+        (!self.add(page, event, entry.stamp)).then_some(history.first().0)
+    }
+
+    /// Returns false if the page is full. The first change fits, however long it is.
+    fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, stamp: PackedStamp) -> bool {
+        if page.count == page.query.limit {
+            return false;
+        }
+        let cut = |value: &mut &[u8]| {
+            let length = value.len() as u32;
+            *value = &value[..length.min(page.query.value_bytes) as usize];
+            length
+        };
+        let value_len = cut(&mut event.pair.value);
+        let previous_len = event.previous.as_mut().map_or(0, |previous| cut(&mut previous.value));
+        let (stamp, is_compacted) = (self.stamps.unpack(stamp), event.revision < self.history.compacted());
+        let start = page.bytes.len();
+        StampedEvent { event, stamp, value_len, previous_len, is_compacted }.encode(&mut page.bytes);
+        if start > 0 && page.bytes.len() > self.work_limits.reply_bytes {
+            page.bytes.truncate(start);
+            return false;
+        }
+        page.count += 1;
+        true
+    }
+
+    /// The highest revision whose state was current at `time`. Fails if that state is compacted, or might be.
+    pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
+        let (history, now, (first_time, first_revision)) = (&self.history, self.stamps.now, self.stamps.since);
+        let oldest = if history.compacted() > first_revision {
+            history.get(history.first()).map_or(now, |change| change.stamp.time())
+        } else if first_revision > Revision(1) {
+            first_time
+        } else {
+            // The store was empty at all earlier times.
+            UnixTime::UNKNOWN
+        };
+        if time < oldest || !now.is_known() && self.revision > Revision(1) {
+            return Err(ExecutionError::TimeTooOld(oldest));
+        }
+        let next = history.get(history.partition_point(|change| change.stamp.time() <= time));
+        Ok(next.map_or(self.revision, |change| Revision(change.revision.0.saturating_sub(1))))
+    }
+}

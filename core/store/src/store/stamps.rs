@@ -1,0 +1,239 @@
+//! The time and author of entries, changes and leases, as replicated state.
+//!
+//! Until the first batch with a time of day, this state adds nothing to snapshots or to the hash.
+
+use super::{
+    Store,
+    authors::{self, AUTHOR, AuthorId, Authors, ID_BITS},
+    history::Position,
+    table::Table,
+};
+use crate::{
+    Author, Stamp, WorkLimits,
+    codec::{Cursor, push_numbers},
+};
+use alloc::vec::Vec;
+use core::ops::Bound;
+use iosdb_core::{
+    CallerRef, LeaseId, Revision, UnixTime,
+    audit::{self, AuditResult},
+    service::{ApplyContext, Captured, hash_words},
+};
+use serde::{Deserialize, Serialize};
+
+// The tags of the snapshot parts.
+pub(super) const CLOCK: u8 = 32;
+pub(super) const GRANT: u8 = 34;
+
+/// The last time that fits into a [`PackedStamp`], in the year 2109.
+const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
+/// The time between a restore and its start entry. It is known, so the state keeps its level.
+const RESTORED: UnixTime = UnixTime(1);
+
+/// A time and the id of an author. Seven bytes fit into the padding of a change. The default is unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct PackedStamp(pub [u8; 7]);
+
+impl PackedStamp {
+    #[inline]
+    fn new(time: UnixTime, author: AuthorId) -> Self {
+        let [bytes @ .., _] = (time.0 << ID_BITS | u64::from(author)).to_le_bytes();
+        Self(bytes)
+    }
+
+    #[inline]
+    pub fn bits(self) -> u64 {
+        let mut bytes = [0; 8];
+        bytes[..7].copy_from_slice(&self.0);
+        u64::from_le_bytes(bytes)
+    }
+
+    pub fn time(self) -> UnixTime {
+        UnixTime(self.bits() >> ID_BITS)
+    }
+
+    #[inline]
+    pub fn author(self) -> AuthorId {
+        AuthorId::from_le_bytes([self.0[0], self.0[1]]) & ((1 << ID_BITS) - 1)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Stamps {
+    /// Whether a change of the configuration has raised the cluster to [`iosdb_core::INSIGHT_LEVEL`].
+    pub has_level: bool,
+    /// The highest time of day of any batch.
+    pub now: UnixTime,
+    /// The first time of day in this cluster, and the revision at that moment.
+    pub since: (UnixTime, Revision),
+    pub authors: Authors,
+    authors_max: usize,
+    /// Who has granted each lease, and when.
+    grants: Table<u64, PackedStamp, GRANT>,
+    /// The stamp of the request that is being executed.
+    current: PackedStamp,
+    /// The clock at the start of the snapshot in progress, until it is written.
+    captured_clock: Option<[u64; 3]>,
+}
+
+impl PartialEq for Stamps {
+    fn eq(&self, other: &Self) -> bool {
+        (self.clock(), &self.authors, &self.grants) == (other.clock(), &other.authors, &other.grants)
+    }
+}
+
+impl Eq for Stamps {}
+
+impl Stamps {
+    pub fn new(limits: &WorkLimits) -> Self {
+        Self { authors_max: limits.authors, ..Self::default() }
+    }
+
+    /// `revision` is that of the store.
+    pub fn set_time(&mut self, time: UnixTime, revision: Revision) {
+        let is_first = self.now <= RESTORED;
+        self.now = self.now.max(time.min(LAST_TIME));
+        if is_first && self.now.is_known() {
+            self.since = (self.now, revision);
+        }
+    }
+
+    /// Prepares for a restored cluster, which has no history. Its time starts anew, so a restore also corrects a time
+    /// that lies in the future.
+    pub fn forget_history(&mut self) {
+        self.now = self.now.min(RESTORED);
+        self.authors.collect(Revision(u64::MAX));
+    }
+
+    /// Makes `caller` the author of the next changes.
+    #[inline]
+    pub fn begin(&mut self, caller: CallerRef<'_>) {
+        if self.now.is_known() {
+            self.current = PackedStamp::new(self.now, self.authors.intern(caller.author_bytes(), self.authors_max));
+        }
+    }
+
+    /// Gives the next changes this stamp. Its time is capped at that of the last batch.
+    pub fn begin_as(&mut self, Stamp { time, author }: Stamp<'_>) {
+        let author = match author {
+            _ if !self.now.is_known() => authors::UNKNOWN,
+            Author::LeaseExpiry => authors::LEASE_EXPIRY,
+            _ => author.with_parts(|parts| self.authors.intern(parts, self.authors_max)),
+        };
+        self.current = PackedStamp::new(time.min(self.now), author);
+    }
+
+    #[inline]
+    pub fn current(&self) -> PackedStamp {
+        self.current
+    }
+
+    /// The stamp must not come from a compacted change, whose author's id may have been reused.
+    pub fn unpack(&self, stamp: PackedStamp) -> Stamp<'_> {
+        Stamp { time: stamp.time(), author: self.authors.get(stamp.author()) }
+    }
+
+    /// Sets or removes the stamp of a lease. Returns the previous one.
+    pub fn set_grant(&mut self, lease: LeaseId, stamp: Option<PackedStamp>) -> Option<PackedStamp> {
+        let stamp = stamp.filter(|_| self.now.is_known());
+        stamp.into_iter().for_each(|stamp| self.authors.count(stamp.author(), 1, Revision(0)));
+        self.grants.set(lease.0, stamp).inspect(|before| self.authors.count(before.author(), -1, Revision(0)))
+    }
+
+    fn clock(&self) -> [u64; 3] {
+        [self.now.0, self.since.0.0, self.since.1.0]
+    }
+
+    pub fn hash_with(&self, state: u64) -> u64 {
+        let ([now, time, revision], tables) = (self.clock(), self.authors.names.hash ^ self.grants.hash);
+        if self.now.is_known() { hash_words([state, now, time, revision, tables]) } else { state }
+    }
+
+    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress.
+    pub fn capture(&mut self, is_wanted: bool) {
+        self.captured_clock = (is_wanted && self.now.is_known()).then(|| self.clock());
+        self.authors.names.capture(is_wanted);
+        self.grants.capture(is_wanted);
+    }
+
+    /// Appends the next part of the snapshot. Returns `None` after the last one.
+    #[inline]
+    pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
+        if let Some(clock) = self.captured_clock.take() {
+            push_numbers(part, CLOCK, clock);
+            return Some(Captured::Taken);
+        }
+        self.authors.names.snapshot_next(part).or_else(|| self.grants.snapshot_next(part))
+    }
+
+    /// Restores one part. Returns `None` if the part is invalid.
+    pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
+        match (tag, self.now.is_known()) {
+            (CLOCK, false) => {
+                self.now = part.u64().map(UnixTime).filter(|now| (RESTORED..=LAST_TIME).contains(now))?;
+                self.since = (UnixTime(part.u64()?), Revision(part.u64()?));
+                part.is_empty().then_some(())
+            }
+            (AUTHOR, true) => self.authors.restore(part.rest()),
+            (GRANT, true) => {
+                let (lease, stamp) = self.grants.decode(part.rest())?;
+                self.authors.exists(stamp.author()).then(|| _ = self.set_grant(LeaseId(lease), Some(stamp)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Decodes the stamp of an entry or a change. A snapshot has these only if it has a clock.
+    pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedStamp> {
+        if !self.now.is_known() {
+            return Some(PackedStamp::default());
+        }
+        part.array().map(PackedStamp).filter(|stamp| self.authors.exists(stamp.author()))
+    }
+}
+
+impl Store {
+    /// Whether all members can execute the requests of [`iosdb_core::INSIGHT_LEVEL`].
+    pub fn has_insight_level(&self) -> bool {
+        self.stamps.has_level || self.stamps.now.is_known()
+    }
+
+    /// The stamp of a key's last write, which outlasts compactions. `None` if the key does not exist.
+    pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {
+        self.entries.get(key).map(|entry| self.stamps.unpack(entry.stamp))
+    }
+
+    /// Who has granted a lease, and when.
+    pub fn lease_stamp(&self, lease: LeaseId) -> Stamp<'_> {
+        self.stamps.unpack(self.stamps.grants.get(&lease.0).copied().unwrap_or_default())
+    }
+
+    /// Executes a request again, with the time and author of its first execution.
+    pub fn apply_stamped(&mut self, stamp: Stamp<'_>, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        self.stamps.set_time(stamp.time, self.revision);
+        self.stamps.begin_as(stamp);
+        self.execute(at, request, reply);
+    }
+
+    /// Counts the references of the changes from `start` on. They are final, so a rollback has nothing to take back.
+    #[inline]
+    pub(super) fn count_authors(&mut self, start: Position) {
+        for (_, change) in self.history.range(start..self.history.end()) {
+            self.stamps.authors.count(change.stamp.author(), i64::from(!change.is_deletion), change.revision);
+            if let Some(before) = &change.before {
+                self.stamps.authors.count(before.stamp.author(), -1, change.revision);
+            }
+        }
+    }
+
+    pub(super) fn audit_stamps(&self, has_snapshot: bool) -> AuditResult {
+        let Stamps { authors, grants, now, .. } = &self.stamps;
+        let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
+        audit::require(changes().map(|it| it.stamp.time()).chain([*now]).is_sorted(), "the time of day goes back")?;
+        audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
+        let held = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());
+        let named = changes().flat_map(|change| change.before.iter().map(|entry| entry.stamp).chain([change.stamp]));
+        authors.audit(held.map(|it| (it.author(), true)).chain(named.map(|it| (it.author(), false))), has_snapshot)?;
+        grants.audit(has_snapshot)
+    }
+}

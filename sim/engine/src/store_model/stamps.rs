@@ -1,0 +1,145 @@
+//! Times and authors, and the reads of the history. The model counts no references: it searches all of the state.
+
+use super::{Change, State, StoreModel, execution::Outcome};
+use iosdb_core::{Revision, UnixTime};
+use iosdb_store::{
+    Author, ChangePage, ChangeQuery, Codec, Cursor, ExecutionError, Keys, List, Pair, Stamp, StampedEvent, Store,
+    encode_list,
+};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct ModelStamp {
+    pub time: UnixTime,
+    /// An index into the model's authors.
+    author: usize,
+}
+
+/// Only the user, or else only the address.
+fn shortened(author: Author<'_>) -> Author<'_> {
+    Author::Client { user: author.user(), address: author.address().filter(|_| author.user().is_none()), program: None }
+}
+
+impl StoreModel {
+    pub fn set_time_of_day(&mut self, time: UnixTime) {
+        if time.is_known() && !self.state.stamp.time.is_known() {
+            self.state.first_time = (time, self.state.revision);
+        }
+        self.state.stamp.time = self.state.stamp.time.max(time);
+    }
+
+    /// Sets the author of the next request.
+    pub fn set_author(&mut self, author: Author<'_>) {
+        if self.state.stamp.time.is_known() {
+            let encoded = encode_list(&[self.within_limit(author)]);
+            self.state.stamp.author = self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
+                self.authors.push(encoded);
+                self.authors.len() - 1
+            });
+        }
+    }
+
+    /// The part of an author for which the store has room.
+    fn within_limit<'a>(&self, author: Author<'a>) -> Author<'a> {
+        let is_client = |author: &Author<'_>| matches!(author, Author::Client { .. });
+        let (state, detailed_max) = (&self.state, self.limits.authors * 3 / 4);
+        if !is_client(&author) || 2 * self.authors.len() < detailed_max {
+            return author;
+        }
+        let changed = self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
+        let stamps = state.entries.0.iter().chain(changed).map(|entry| self.stamps[&entry.metadata.modified]);
+        let used: BTreeSet<usize> =
+            stamps.chain(state.leases.values().map(|it| it.stamp)).map(|it| it.author).collect();
+        let rows: Vec<Author<'_>> = used.into_iter().map(|index| self.author(index)).filter(is_client).collect();
+        let short = shortened(author);
+        if rows.contains(&author)
+            || rows.len() + rows.iter().filter(|row| shortened(**row) == short).count() < detailed_max
+        {
+            return author;
+        }
+        self.reach("authors");
+        if rows.contains(&short) || rows.len() < self.limits.authors { short } else { Author::Unknown }
+    }
+
+    fn author(&self, index: usize) -> Author<'_> {
+        Author::decode(&mut Cursor::new(&self.authors[index])).expect("the model has encoded it")
+    }
+
+    fn stamp(&self, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
+        Stamp { time, author: self.author(author) }
+    }
+
+    fn retained(&self, state: &State) -> &[Change] {
+        self.changes_in(state.oldest, state.revision.next())
+    }
+
+    /// Describes the first key or lease whose stamp in `store` differs from that in `state`.
+    pub fn stamp_difference(&self, state: &State, store: &Store) -> Option<String> {
+        let keys = state.entries.0.iter().map(|it| (store.key_stamp(&it.key), self.stamps[&it.metadata.modified]));
+        let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_stamp(*id)), lease.stamp));
+        let (found, expected) = keys.chain(leases).find(|(found, stamp)| *found != Some(self.stamp(*stamp)))?;
+        Some(format!("a key or lease has {found:?}, not {:?}", self.stamp(expected)))
+    }
+
+    pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
+        let time_of = |change: &Change| self.stamps[&change.revision].time;
+        let oldest = match state.first_time {
+            (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.stamp.time, time_of),
+            (_, Revision(1)) => UnixTime::UNKNOWN,
+            (time, _) => time,
+        };
+        if time < oldest || !state.stamp.time.is_known() && state.revision > Revision(1) {
+            return Err(ExecutionError::TimeTooOld(oldest));
+        }
+        // The search includes compacted changes, so an answer that a compaction has falsified is found.
+        let later = self.changes_in(Revision(0), state.revision.next()).iter().find(|change| time_of(change) > time);
+        Ok(later.map_or(state.revision, |change| Revision(change.revision.0 - 1)))
+    }
+
+    /// Changes are numbered from 1. A page goes forward from the cursor, or backward from the change before it.
+    pub(super) fn change_page(&self, state: &State, query: ChangeQuery<'_>) -> Outcome {
+        let ChangeQuery { keys, first, last, newest_first, cursor, limit, .. } = query;
+        let all = (1_u64..).zip(self.changes_in(Revision(0), state.revision.next()));
+        let (compacted, mut visited): (Vec<_>, Vec<_>) = all.partition(|(_, change)| change.revision < state.oldest);
+        let has_gap = cursor.filter(|_| !newest_first).map(|cursor| cursor <= compacted.len() as u64);
+        if has_gap.unwrap_or(first > Revision(0) && first < state.oldest) {
+            return Err(ExecutionError::Compacted(state.oldest));
+        }
+        if let (Keys::One(key), true) = (keys, newest_first) {
+            visited.retain(|(_, change)| change.after.key == key);
+            let last_compacted = compacted.iter().rfind(|(_, change)| change.after.key == key);
+            visited.splice(..0, last_compacted.filter(|(_, change)| !change.deleted).copied());
+        }
+        let is_unread = |number: u64| cursor.is_none_or(|cursor| (number < cursor) == newest_first);
+        visited.retain(|(number, change)| is_unread(*number) && (first..=last).contains(&change.revision));
+        if newest_first {
+            visited.reverse();
+        }
+        let (mut bytes, mut count, mut cursor) = (Vec::new(), 0, None);
+        for (visits, (number, change)) in visited.into_iter().enumerate() {
+            let encoded = keys.contains(&change.after.key).then(|| self.encode_change(state, query, change));
+            let is_full =
+                |more: &Vec<u8>| count == limit || count > 0 && bytes.len() + more.len() > self.limits.reply_bytes;
+            let is_exhausted = visits == 10 * self.limits.scanned_changes && change.revision >= state.oldest;
+            if is_exhausted || encoded.as_ref().is_some_and(is_full) {
+                cursor = Some(number.max(compacted.len() as u64) + u64::from(newest_first));
+                break;
+            }
+            count += u32::from(encoded.is_some());
+            bytes.extend(encoded.unwrap_or_default());
+        }
+        let page = ChangePage { changes: List::new(&bytes), cursor, oldest: state.oldest, now: state.stamp.time };
+        Ok([vec![13], encode_list(&[page])].concat())
+    }
+
+    fn encode_change<'c>(&self, state: &State, query: ChangeQuery<'_>, change: &'c Change) -> Vec<u8> {
+        let (mut event, is_compacted) = (change.event(), change.revision < state.oldest);
+        let previous = event.previous.filter(|_| query.previous && !is_compacted);
+        let length = |pair: Pair<'_>| pair.value.len() as u32;
+        let (value_len, previous_len) = (length(event.pair), previous.map_or(0, length));
+        let cut = |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
+        (event.pair, event.previous) = (cut(event.pair), previous.map(cut));
+        let stamp = self.stamp(self.stamps[&change.revision]);
+        encode_list(&[StampedEvent { event, stamp, value_len, previous_len, is_compacted }])
+    }
+}

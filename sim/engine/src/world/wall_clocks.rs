@@ -1,0 +1,43 @@
+//! The members' wall clocks, and the check that a batch carries the time of its leader.
+
+use super::World;
+use crate::choice::Stream;
+use iosdb_core::{Batch, Digest, NodeId, Note, Output, Span, UnixTime};
+
+/// The true time of day at the start of a run, in January 2027.
+const START: Span = Span::secs(1_800_000_000);
+/// The error of a clock changes after this time, so the clock jumps forward or back.
+const JUMP_PERIOD: Span = Span::millis(300);
+
+impl World {
+    /// Nanoseconds since 1970. The error is mostly small, because one that is far ahead stops the time of the store.
+    pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
+        let draw = |high, salt| {
+            self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / JUMP_PERIOD.0, salt])
+        };
+        let error_max = if draw(63, 0) == 0 { Span::secs(365 * 24 * 3600) } else { Span::millis(100) };
+        START.0 + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
+    }
+
+    /// Records the clock of a leader for each batch that it is the first to propose.
+    pub(super) fn record_proposal_times(&mut self, unix_ns: u64, outputs: &[Output]) {
+        for output in outputs {
+            if let Output::Note(Note::Proposed { digest, .. }) = output {
+                self.model_check.proposal_times.entry(*digest).or_insert(UnixTime::from_nanos(unix_ns));
+            }
+        }
+    }
+
+    /// The time of day of an executed client batch. `timed` is that batch, if it has one.
+    pub(super) fn check_time_of_day(&self, digest: Digest, timed: Option<&Batch>) -> Result<UnixTime, String> {
+        let time = timed.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
+        // Such clusters may be below the level of stamps.
+        let is_excused = timed.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
+        match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !is_excused) {
+            Some(clock) => {
+                Err(format!("executes {digest} with the time {time}, but its leader's clock showed {clock}"))
+            }
+            None => Ok(time),
+        }
+    }
+}
