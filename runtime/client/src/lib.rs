@@ -41,6 +41,7 @@ mod blocking;
 pub mod driver;
 mod entry;
 mod error;
+mod history;
 mod monitor;
 mod operator;
 mod transaction;
@@ -50,6 +51,7 @@ pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range,
 pub use driver::{allow_plaintext_passwords, set_default_credentials};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
+pub use history::{Author, PastChange};
 pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},

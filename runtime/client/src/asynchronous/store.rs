@@ -6,21 +6,25 @@ use crate::{
     addresses::parse_addresses,
     entry::{Entry, LeaseInfo, Value, entries},
     error::StoreError,
+    history::PastChange,
     transaction::{Committed, Compare, Transaction},
     worker::Worker,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Span,
+    LeaseId, Revision, Span, UnixTime,
     client::{self, ClientOptions},
 };
 use iosdb_store as store;
 use iosdb_store::{
-    ExecutionError, Found, Keys, List, Operation, OperationReply, Part, Reply, check, encode_list, is_truncated,
-    next_page,
+    ChangeQuery, ExecutionError, Found, Keys, List, Operation, OperationReply, Part, Reply, check, encode_list,
+    is_truncated, next_page,
     recipes::{Recipe, Report, Target},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 /// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
 ///
@@ -162,6 +166,21 @@ impl Store {
         Watch::start(self.worker.clone(), request, revision)
     }
 
+    /// The last `limit` changes of a key, newest first. The key's last write is known even after a compaction.
+    pub async fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
+        self.read_history(ChangeQuery { limit, ..ChangeQuery::new(Keys::One(key.as_ref())) }).await
+    }
+
+    /// The revision of the state at `time`. It is refused with `TimeTooOld` if the history does not reach back so far.
+    pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
+        let time = UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0);
+        self.execute(Operation::RevisionAt { time }, |_, outcome| match outcome {
+            OperationReply::Number(revision) => Some(Revision(revision.cast_unsigned())),
+            _ => None,
+        })
+        .await
+    }
+
     /// Discards the history before a revision. That history can no longer be read or watched.
     pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         self.execute(Operation::Compact { revision }, expect_done).await
@@ -257,6 +276,21 @@ impl Store {
         convert(revision, decode(&reply)?).ok_or(StoreError::UnexpectedReply)
     }
 
+    async fn read_history(&self, query: ChangeQuery<'_>) -> Result<Vec<PastChange>, StoreError> {
+        let (mut changes, mut cursor) = (Vec::new(), None);
+        loop {
+            let limit = query.limit - changes.len() as u32;
+            let read = Operation::Changes(ChangeQuery { newest_first: true, cursor, limit, ..query });
+            let (_, reply) = self.send(encode_list(&[read]).into()).await?;
+            let OperationReply::Changes(page) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
+            changes.extend(page.changes.items().map(PastChange::of));
+            cursor = page.cursor;
+            if cursor.is_none() || changes.len() >= query.limit as usize {
+                return Ok(changes);
+            }
+        }
+    }
+
     async fn send(&self, request: Bytes) -> Result<(Revision, Bytes), StoreError> {
         let access = check(&request).map_err(|error| StoreError::Invalid(error.to_string()))?;
         match self.worker.call(access.into(), request, self.timeout).await? {
@@ -302,6 +336,13 @@ impl Range {
         let mut keys = Vec::new();
         self.read_pages(Part::Keys, |found| keys.extend(found.pairs.items().map(|pair| pair.key.to_vec()))).await?;
         Ok(keys)
+    }
+
+    /// Reads the changes of the keys, newest first. [`Range::at`] is the last revision, and [`Range::limit`] the
+    /// maximum number of changes.
+    pub async fn history(self) -> Result<Vec<PastChange>, StoreError> {
+        let last = if self.at == Revision(0) { Revision(u64::MAX) } else { self.at };
+        self.store.read_history(ChangeQuery { last, limit: self.limit, ..ChangeQuery::new(self.bounds()) }).await
     }
 
     /// Counts the keys.

@@ -5,11 +5,12 @@ use crate::{
     Tls, asynchronous,
     entry::{Change, Entry, LeaseInfo, Value},
     error::StoreError,
+    history::PastChange,
     transaction::{Committed, Transaction},
 };
 use iosdb_core::{LeaseId, Revision, client::ClientOptions};
 use iosdb_store::recipes::{Recipe, Report};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
 ///
@@ -121,6 +122,16 @@ impl Store {
         self.0.watch_from(prefix, revision).map(Watch)
     }
 
+    /// The last `limit` changes of a key, newest first. The key's last write is known even after a compaction.
+    pub fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
+        block_on(self.0.history(key, limit))
+    }
+
+    /// The revision of the state at `time`. It is refused with `TimeTooOld` if the history does not reach back so far.
+    pub fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
+        block_on(self.0.revision_at(time))
+    }
+
     /// Discards the history before a revision. That history can no longer be read or watched.
     pub fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         block_on(self.0.compact(revision))
@@ -217,6 +228,12 @@ impl Range {
     /// Reads the keys, in order.
     pub fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
         block_on(self.0.keys())
+    }
+
+    /// Reads the changes of the keys, newest first. [`Range::at`] is the last revision, and [`Range::limit`] the
+    /// maximum number of changes.
+    pub fn history(self) -> Result<Vec<PastChange>, StoreError> {
+        block_on(self.0.history())
     }
 
     /// Counts the keys.
