@@ -16,6 +16,7 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_net::names;
+use iosdb_store::ProgramName;
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -45,7 +46,18 @@ pub fn file(global: &Global) -> Result<ClusterFile, CommandError> {
 
 pub fn client_options(global: &Global) -> ClientOptions {
     let default = ClientOptions::default();
-    ClientOptions { suggest_election_after: global.before_force.unwrap_or(default.suggest_election_after), ..default }
+    let suggest_election_after = global.before_force.unwrap_or(default.suggest_election_after);
+    ClientOptions { suggest_election_after, program: client_name(None), ..default }
+}
+
+/// `ios LOGIN@HOST`, which the history shows in a cluster without users. Only holders of locks add their process,
+/// because each name takes a row in the table of authors.
+pub fn client_name(process: Option<u32>) -> String {
+    let variable = |name| std::env::var(name).ok().filter(|login| !login.is_empty());
+    let login = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(variable);
+    let login = login.unwrap_or_else(|| format!("uid{}", rustix::process::getuid().as_raw()));
+    let system = rustix::system::uname();
+    ProgramName { program: "ios", process, login: Some(&login), host: system.nodename().to_str().ok() }.to_string()
 }
 
 /// Client addresses as `host:port`: from `--endpoints`, the configuration file, or the default ports of this machine.

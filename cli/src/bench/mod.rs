@@ -112,7 +112,8 @@ fn with_cluster(
     load: &LoadOptions,
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
-    let client = client_options(global);
+    // The load stands for applications, which send only the name of their program.
+    let client = ClientOptions { program: String::new(), ..client_options(global) };
     if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;
         let cluster = local::start(&Addresses::with_free_ports(load.nodes)?, Persistence::default(), &directory)?;

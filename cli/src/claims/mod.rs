@@ -11,7 +11,7 @@ mod requests;
 use crate::{
     children::CommandEvent,
     client_tls::tls,
-    connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints},
+    connection::{CLOSE_TIMEOUT, check_ports, client_name, client_options, endpoints},
     exit::{CommandError, Exit},
     options::Global,
     signals,
@@ -86,7 +86,9 @@ fn with_store(
 fn connect(global: &Global) -> Result<Store, CommandError> {
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
-    Ok(Store::with_tls(endpoints, global.timeout.into(), client_options(global), tls())?)
+    let mut options = client_options(global);
+    options.program = client_name(Some(std::process::id()));
+    Ok(Store::with_tls(endpoints, global.timeout.into(), options, tls())?)
 }
 
 enum ClaimEvent {
