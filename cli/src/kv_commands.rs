@@ -1,9 +1,11 @@
 //! The commands for keys, leases and revisions. Each sends a request to the store, and prints the answer.
 
 pub mod arguments;
+mod diff;
 mod dump;
 mod etcd;
 mod exec;
+mod history;
 mod leases;
 mod lists;
 mod transactions;
@@ -16,10 +18,11 @@ pub use etcd::EtcdClient;
 use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},
+    moment::{self, Moment},
     options::{Format, Global},
     output::{columns, data, field, notice},
 };
-use arguments::{Delete, Etcd, KvCommand, List};
+use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, service::Access};
 use iosdb_store as store;
@@ -46,13 +49,15 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
             let prefix = prefix.required(prefix_argument.as_ref())?;
             lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
+        KvCommand::History(arguments) => history::run(&mut connection, global, arguments),
+        KvCommand::Diff(arguments) => diff::run(&mut connection, global, arguments),
         KvCommand::Get { .. } => get(&mut connection, global, command),
         KvCommand::Export { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::export(&mut connection, global, url, etcd, *replace)
         }
         KvCommand::Export { prefix, at, .. } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
-            dump::export(&mut connection, global, prefix, *at)
+            moment::resolve(*at, &mut connection).and_then(|at| dump::export(&mut connection, global, prefix, at))
         }
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::import(&mut connection, global, url, etcd, *replace)
@@ -97,7 +102,13 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
         (None, None) if selection.limit.is_some() || selection.keys_only => {
             return usage("--limit and --keys-only need a range, such as: ios get --prefix PREFIX");
         }
-        (None, None) => return run_single(connection, global, command, &[]),
+        (None, None) => {
+            let mut resolved = command.clone();
+            if let KvCommand::Get { selection: Selection { at: Some(at), .. }, .. } = &mut resolved {
+                *at = Moment::Revision(at.revision(connection)?);
+            }
+            return run_single(connection, global, &resolved, &[]);
+        }
     };
     lists::list(connection, global, keys, selection)
 }
@@ -183,7 +194,10 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
     }
     encode(&[match command {
         KvCommand::Get { key: Some(key), selection, .. } => {
-            Operation::Range(Range { at: Revision(selection.at.unwrap_or(0)), ..single_key(key) })
+            let Moment::Revision(at) = selection.at.unwrap_or(Moment::Revision(Revision(0))) else {
+                unreachable!("`get` has resolved the time")
+            };
+            Operation::Range(Range { at, ..single_key(key) })
         }
         KvCommand::Put { key, sequential: true, lease, .. } => {
             let lease = if let Some(PutLease::To(lease)) = lease { *lease } else { LeaseId::NONE };
@@ -378,7 +392,7 @@ fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
         KvCommand::Exists { key } => ("exists", Some(key)),
         KvCommand::Cas { key, .. } => ("compare-and-set", Some(key)),
         KvCommand::Count { .. } => ("count", None),
-        KvCommand::Ls(_) | KvCommand::Watch(_) => ("list", None),
+        KvCommand::Ls(_) | KvCommand::Watch(_) | KvCommand::History(_) | KvCommand::Diff(_) => ("list", None),
         KvCommand::Incr { key, .. } => ("increment", Some(key)),
         KvCommand::Txn { .. } => ("transaction", None),
         KvCommand::Lease(_) => ("lease", None),

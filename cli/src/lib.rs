@@ -45,6 +45,7 @@ mod member;
 mod new_disk;
 mod recover;
 mod login;
+mod moment;
 mod users;
 
 pub use children::program::own_path;

@@ -3,6 +3,7 @@
 use crate::{
     config::check_address,
     exit::{CommandError, Exit},
+    moment::Moment,
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
@@ -82,9 +83,9 @@ pub enum KvCommand {
         prefix_argument: Option<OsString>,
         #[command(flatten)]
         prefix: Prefix,
-        /// Count the keys that existed at this revision
-        #[arg(long, visible_alias = "rev", value_name = "REVISION")]
-        at: Option<u64>,
+        /// Count the keys that existed at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+        #[arg(long, visible_alias = "rev", value_name = "WHEN")]
+        at: Option<Moment>,
     },
     /// List keys and values in the order of their keys
     #[command(
@@ -96,6 +97,16 @@ pub enum KvCommand {
     #[command(before_help = "Examples:\n  ios watch conf/\n  ios watch conf/ --exec 'systemctl reload app'\n  \
                        ios watch --key greeting --from 17 -o json")]
     Watch(Watch),
+    /// Show who changed a key, and when, newest first
+    ///
+    /// The author is the user. Without users it is the address and the name that the client gave itself, which nothing
+    /// verifies. The table shortens long values; `-o wide` and `-o json` show everything. Exits with 3 if there is no
+    /// change.
+    #[command(before_help = "Examples:\n  ios history greeting\n  ios history --prefix conf/ --from 1h")]
+    History(History),
+    /// Show how keys differ between two moments
+    #[command(before_help = "Examples:\n  ios diff --from 1h\n  ios diff conf/ --from 2h --to 10m")]
+    Diff(Diff),
     /// Compare and set: write a key only if it has the expected value, or does not exist
     #[command(before_help = "Examples:\n  ios cas greeting hello goodbye\n  ios cas --absent lock/backup worker-7")]
     #[command(override_usage = "ios cas [OPTIONS] <KEY> <OLD> <NEW>\n       ios cas [OPTIONS] --absent <KEY> <NEW>")]
@@ -148,9 +159,9 @@ pub enum KvCommand {
         /// Only keys with this prefix
         #[arg(conflicts_with = "address")]
         prefix: Option<OsString>,
-        /// Print the state as it was at this revision
-        #[arg(long, visible_alias = "rev", value_name = "REVISION", conflicts_with = "address")]
-        at: Option<u64>,
+        /// Print the state as it was at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+        #[arg(long, visible_alias = "rev", value_name = "WHEN", conflicts_with = "address")]
+        at: Option<Moment>,
         #[command(flatten)]
         etcd: Etcd,
         /// Overwrite the keys in etcd, and delete those that Ios does not have
@@ -328,9 +339,9 @@ pub struct List {
 /// The state to read, and the part of it to print.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Selection {
-    /// Read the state as it was at this revision
-    #[arg(long, visible_alias = "rev", value_name = "REVISION")]
-    pub at: Option<u64>,
+    /// Read the state as it was at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+    #[arg(long, visible_alias = "rev", value_name = "WHEN")]
+    pub at: Option<Moment>,
     /// Print at most this many keys
     #[arg(long, value_name = "N", value_parser = limit)]
     pub limit: Option<u32>,
@@ -359,14 +370,48 @@ pub struct Watch {
     /// Watch only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
-    /// Begin with the changes of this revision. By default, and with 0, the watch begins with the next change
-    #[arg(long, visible_alias = "rev", value_name = "REVISION")]
-    pub from: Option<u64>,
+    /// Begin with the changes of this revision, or after this age (10m) or time. By default, and with 0, the watch
+    /// begins with the next change
+    #[arg(long, visible_alias = "rev", value_name = "WHEN")]
+    pub from: Option<Moment>,
     /// Run this shell command at the start and after changes, in place of printing them. Runs never overlap:
     /// changes during a run cause one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
     /// and IOS_REVISION describe the latest change
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<OsString>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct History {
+    /// Key whose changes to show
+    #[arg(required_unless_present = "as_prefix")]
+    pub key: Option<OsString>,
+    #[command(flatten)]
+    pub prefix: Prefix,
+    /// Show only changes since this revision (17), age (10m) or time (2026-12-28T11:40Z)
+    #[arg(long, value_name = "WHEN")]
+    pub from: Option<Moment>,
+    /// Show only changes up to this revision, age or time
+    #[arg(long, value_name = "WHEN")]
+    pub to: Option<Moment>,
+    /// Show at most this many changes; 100 by default, unless there is --from
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: Option<u32>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Diff {
+    /// Compare only keys with this prefix
+    #[arg(value_name = "PREFIX")]
+    pub prefix_argument: Option<OsString>,
+    #[command(flatten)]
+    pub prefix: Prefix,
+    /// The older state: a revision (17), an age (10m) or a time (2026-12-28T11:40Z)
+    #[arg(long, value_name = "WHEN")]
+    pub from: Moment,
+    /// The newer state; the current one by default
+    #[arg(long, value_name = "WHEN")]
+    pub to: Option<Moment>,
 }
 
 impl KvCommand {
@@ -379,6 +424,8 @@ impl KvCommand {
                 | Exists { .. }
                 | Count { .. }
                 | Ls(_)
+                | KvCommand::History(_)
+                | KvCommand::Diff(_)
                 | Export { .. }
                 | Txn { .. }
                 | Lease(LeaseCommand::Show { .. } | LeaseCommand::Ls)

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
+    moment::{self, Moment},
     options::{Format, Global},
     output::{aligned, data, field, line, notice},
 };
@@ -71,6 +72,7 @@ pub fn list(
     if values_only && format != Format::Simple {
         return Err(CommandError::new(Exit::Usage, "--values-only needs --output simple"));
     }
+    let at = moment::resolve(at, connection)?;
     let mut pages = Pages::of(keys, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
     let mut is_truncated = false;
@@ -90,9 +92,9 @@ pub fn count(
     connection: &mut Connection,
     global: &Global,
     prefix: &[u8],
-    at: Option<u64>,
+    at: Option<Moment>,
 ) -> Result<Exit, CommandError> {
-    let mut pages = Pages::new(prefix, at, None, Part::Count)?;
+    let mut pages = Pages::new(prefix, moment::resolve(at, connection)?, None, Part::Count)?;
     let mut count = 0;
     while let Some(reply) = pages.next(connection)? {
         count += found_in(&reply)?.count;

@@ -22,8 +22,9 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         (Some(key), _) => Keys::One(key.as_bytes()),
         (None, prefix) => Keys::with_prefix(arguments.prefix_flag.required(prefix.as_ref())?, b"", &mut range_end),
     };
+    let from = arguments.from.map(|from| from.first_change(connection)).transpose()?;
     // As in etcd, revision 0 means that the watch starts now.
-    let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
+    let from = from.filter(|revision| revision.0 > 0);
     if let Some(command) = &arguments.exec {
         return run_command(connection, global, keys, from, command);
     }
@@ -166,7 +167,7 @@ fn line(Event { revision, pair, deleted, .. }: &Event<'_>) -> Vec<u8> {
     [&[line_start.as_bytes(), &key], value, &[b"\n"]].concat().concat()
 }
 
-fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {
+pub(super) fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {
     let mut object = Map::new();
     object.insert("event".to_owned(), event_name(*deleted).into());
     object.insert("revision".to_owned(), revision.0.into());

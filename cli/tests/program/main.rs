@@ -29,6 +29,7 @@ mod ownership;
 mod etcd_import;
 mod etcd_metrics;
 mod etcd_watch;
+mod history;
 mod http;
 mod inspect;
 mod interactive;

@@ -1,0 +1,136 @@
+//! `ios history`: the changes of a key or a prefix, with their times and authors.
+
+use super::{arguments::History, outcome_of, text, watch};
+use crate::{
+    connection::Connection,
+    exit::{CommandError, Exit},
+    moment,
+    options::{Format, Global},
+    output::{aligned, data, notice},
+};
+use iosdb_core::{Revision, UnixTime, service::Access};
+use iosdb_store::{Author, ChangePage, ChangeQuery, Keys, Operation, OperationReply, Stamp, StampedEvent, encode_list};
+use serde_json::{Value, json};
+use std::os::unix::ffi::OsStrExt;
+
+/// The help text of `--limit` quotes this number.
+const DEFAULT_LIMIT: u32 = 100;
+/// The table shows this much of a value.
+const SHOWN_BYTES: u32 = 60;
+
+/// What the last page says about the history.
+pub(super) struct End {
+    /// The highest revision that was read.
+    pub last: Revision,
+    oldest: Revision,
+    has_times: bool,
+    is_limited: bool,
+}
+
+/// Reads up to `query.limit` changes, page by page. Changes that are made meanwhile are left out.
+pub(super) fn read_pages(
+    connection: &mut Connection,
+    mut query: ChangeQuery<'_>,
+    mut on_page: impl FnMut(&[StampedEvent<'_>]) -> Result<(), CommandError>,
+) -> Result<End, CommandError> {
+    loop {
+        let answer = connection.ask(Access::Read, encode_list(&[Operation::Changes(query)]).into())?;
+        let OperationReply::Changes(ChangePage { changes, cursor, oldest, now }) = outcome_of(&answer.reply)? else {
+            return Err(CommandError::new(Exit::Error, "invalid answer: not a list of changes"));
+        };
+        let changes: Vec<_> = changes.items().collect();
+        on_page(&changes)?;
+        let (last, limit) = (query.last.min(answer.revision), query.limit.saturating_sub(changes.len() as u32));
+        if cursor.is_none() || limit == 0 {
+            return Ok(End { last, oldest, has_times: now.is_known(), is_limited: cursor.is_some() });
+        }
+        query = ChangeQuery { last, limit, cursor, ..query };
+    }
+}
+
+pub fn run(connection: &mut Connection, global: &Global, arguments: &History) -> Result<Exit, CommandError> {
+    let (format, mut range_end) = (global.output.unwrap_or(Format::Table), Vec::new());
+    let query = ChangeQuery {
+        keys: match arguments.prefix.of(arguments.key.as_ref())? {
+            Some(prefix) => Keys::with_prefix(prefix, b"", &mut range_end),
+            None => Keys::One(arguments.key.as_deref().unwrap_or_default().as_bytes()),
+        },
+        first: arguments.from.map_or(Ok(Revision(0)), |from| from.first_change(connection))?,
+        last: Revision(moment::resolve(arguments.to, connection)?.unwrap_or(u64::MAX)),
+        newest_first: true,
+        cursor: None,
+        limit: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
+        value_bytes: if format == Format::Table { SHOWN_BYTES } else { u32::MAX },
+        previous: format == Format::Json,
+    };
+    let (mut widths, mut is_empty) = ([0; 6], true);
+    let end = read_pages(connection, query, |changes| {
+        let is_first = !changes.is_empty() && std::mem::take(&mut is_empty);
+        if format == Format::Json {
+            return data(
+                &changes.iter().flat_map(|change| format!("{}\n", to_json(change)).into_bytes()).collect::<Vec<_>>(),
+            );
+        }
+        let heading = ["REVISION", "TIME", "AUTHOR", "CHANGE", "KEY", "VALUE"].map(str::to_owned).to_vec();
+        let heading = Some(heading).filter(|_| is_first && format != Format::Simple);
+        let rows: Vec<_> = heading.into_iter().chain(changes.iter().map(|change| row(change, format))).collect();
+        data(aligned(&mut widths, &rows).as_bytes())
+    })?;
+    if is_empty {
+        notice("no change found");
+    } else if !end.has_times {
+        notice("this cluster records no times and authors yet; to begin: ios cluster upgrade");
+    }
+    if end.is_limited {
+        notice("older changes may follow; raise --limit to see them");
+    } else if query.first < end.oldest {
+        notice(format_args!("the history before revision {} is compacted", end.oldest));
+    }
+    Ok(if is_empty { Exit::False } else { Exit::Ok })
+}
+
+pub(super) fn time_text(time: UnixTime) -> String {
+    if time.is_known() { time.to_string() } else { "-".to_owned() }
+}
+
+fn row(
+    &StampedEvent { event, stamp: Stamp { time, author }, value_len, .. }: &StampedEvent<'_>,
+    format: Format,
+) -> Vec<String> {
+    let author = match author {
+        Author::Client { user: Some(user), address: Some(address), program } if format == Format::Wide => {
+            format!("{user} at {address} {:?}", program.unwrap_or_default())
+        }
+        _ => author.to_string(),
+    };
+    let change = match event.pair.metadata.version {
+        _ if event.deleted => "delete",
+        1 => "create",
+        _ => "update",
+    };
+    // Even in a pipe, a value must not forge a row with another author.
+    let [key, mut value] = [event.pair.key, event.pair.value].map(|bytes| text(bytes).replace('\n', "\\n"));
+    if event.pair.value.len() < value_len as usize {
+        value += &format!("... ({value_len} bytes)");
+    }
+    vec![event.revision.to_string(), time_text(time), author, change.to_owned(), key, value]
+}
+
+/// The object that `ios watch` prints, with time and author.
+pub(super) fn to_json(
+    &StampedEvent { event, stamp: Stamp { time, author }, is_compacted, .. }: &StampedEvent<'_>,
+) -> Value {
+    let mut object = watch::json(&event);
+    object["time"] = time.is_known().then(|| time.to_string()).into();
+    object["author"] = match author {
+        Author::Unknown => Value::Null,
+        Author::LeaseExpiry => json!({"lease_expiry": true}),
+        Author::Client { user, address, program } => {
+            json!({"user": user, "address": address, "program": program, "verified": user.is_some()})
+        }
+    };
+    if is_compacted {
+        object["compacted"] = true.into();
+    }
+    object
+}

@@ -1,0 +1,114 @@
+//! The argument of `--at`, `--from` and `--to`: a revision, a time or an age.
+
+use crate::{
+    connection::Connection,
+    exit::{CommandError, Exit},
+};
+use iosdb_core::{Revision, UnixTime, service::Access, units};
+use iosdb_store::{Operation, OperationReply, Reply, encode_list};
+use std::{fmt, str::FromStr};
+
+/// How far a leader's clock may be ahead of this machine's.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moment {
+    Revision(Revision),
+    Time(UnixTime),
+}
+
+impl Moment {
+    fn parse(text: &str, now: UnixTime) -> Result<Self, String> {
+        if let Ok(revision) = text.parse() {
+            Ok(Moment::Revision(Revision(revision)))
+        } else if let Ok(age) = units::duration(text) {
+            Ok(Moment::Time(now - age))
+        } else {
+            let explain = |error| format!("expected a revision such as 17, an age such as 10m, or a time; {error}");
+            text.parse().map(Moment::Time).map_err(explain)
+        }
+    }
+
+    /// The revision of the state at this moment.
+    pub fn revision(self, connection: &mut Connection) -> Result<Revision, CommandError> {
+        let time = match self {
+            Moment::Revision(revision) => return Ok(revision),
+            Moment::Time(time) => time,
+        };
+        let ((revision, current), future) = (search(connection, time)?, UnixTime(now().0 + CLOCK_TOLERANCE_MS));
+        // A change whose time lies in the future may have been made at any time, even long before this moment.
+        if revision < current && time < future && search(connection, future)?.0 == revision {
+            let why = format!(
+                "not done: the times after revision {revision} lie in the future; give a revision, and see `ios doctor`"
+            );
+            return Err(CommandError::new(Exit::NotDone, why));
+        }
+        Ok(revision)
+    }
+
+    /// Where a list of changes begins: with the given revision, or with the first one after the given time.
+    pub fn first_change(self, connection: &mut Connection) -> Result<Revision, CommandError> {
+        match self {
+            Moment::Revision(revision) => Ok(revision),
+            Moment::Time(_) => self.revision(connection).map(Revision::next),
+        }
+    }
+}
+
+fn now() -> UnixTime {
+    UnixTime::from_nanos(iosdb_net::clock::unix_ns())
+}
+
+/// The revision at `time`, and the current one.
+fn search(connection: &mut Connection, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
+    let answer = connection.ask(Access::Read, encode_list(&[Operation::RevisionAt { time }]).into())?;
+    let invalid = CommandError::new(Exit::Error, "invalid answer: not a revision");
+    match Reply::decode(&answer.reply) {
+        Ok(Reply::Outcomes(outcomes)) => match outcomes[..] {
+            [OperationReply::Number(revision)] => Ok((Revision(revision.cast_unsigned()), answer.revision)),
+            _ => Err(invalid),
+        },
+        Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
+        _ => Err(invalid),
+    }
+}
+
+/// The revision of an option such as `--at`, if it is given.
+pub fn resolve(at: Option<Moment>, connection: &mut Connection) -> Result<Option<u64>, CommandError> {
+    at.map(|moment| Ok(moment.revision(connection)?.0)).transpose()
+}
+
+/// An age counts back from the clock of this machine.
+impl FromStr for Moment {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, now())
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Moment::Revision(revision) => revision.fmt(f),
+            Moment::Time(time) => time.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bare_number_is_a_revision_and_a_unit_makes_an_age() {
+        let parse = |text| Moment::parse(text, "2026-12-28T12:00Z".parse().unwrap());
+        assert_eq!(parse("90"), Ok(Moment::Revision(Revision(90))));
+        for text in ["90m", "1h30m", "2026-12-28T11:30+01:00"] {
+            assert_eq!(parse(text).unwrap().to_string(), "2026-12-28T10:30:00.000Z");
+        }
+        for text in ["", "-5", "1.5", "10:30", "2026-12-28T10:30", "yesterday"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}
