@@ -81,3 +81,25 @@ fn a_history_of_several_pages_is_read_whole() {
     let diff = cluster.ios(&["diff", "--from", "2"]);
     assert_eq!((diff.matches("\n- a").count(), diff.matches("\n+ c").count()), (2, 2));
 }
+
+#[test]
+fn http_pages_through_the_history_newest_first() {
+    let cluster = Cluster::start(1, "");
+    let address = cluster.client_address(cluster.leader());
+    ["put k abc", "put k xyz", "delete k"].iter().for_each(|line| _ = cluster.ios(&["txn", line]));
+    let post = |name: &str, body: Value| -> Value {
+        serde_json::from_slice(&ask(address, &format!("POST /v3/ios/{name}"), "", body.to_string().as_bytes()).2)
+            .unwrap()
+    };
+    let page = post("history", json!({"prefix": true, "limit": 2, "value_bytes": 1}));
+    let [deletion, update] = &page["changes"].as_array().unwrap()[..] else { panic!("{page}") };
+    assert_eq!(
+        json!([deletion["deleted"], update["value"], update["prev_value"], update["size"]]),
+        json!([true, "eA==", "YQ==", 3])
+    );
+    assert!(update["author"]["program"].as_str().unwrap().starts_with("ios "));
+    let rest = post("history", json!({"prefix": true, "cursor": page["cursor"]}));
+    assert_eq!(json!([page["more"], rest["more"], rest["changes"][0]["created"]]), json!([true, null, true]));
+    assert_eq!(post("history", json!({"key": "aw==", "before_revision": 3})), rest);
+    assert_eq!(post("revision", json!({"time_ms": deletion["time_ms"]}))["revision"], "4");
+}

@@ -22,7 +22,7 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const FORBIDDEN: &str = "etcdserver: permission denied";
 /// The methods of etcd that every user may call.
-const FOR_USERS: &[&str] = &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "WhoAmI"];
+const FOR_USERS: &[&str] = &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "Revision", "WhoAmI"];
 
 /// A length-delimited field of a protobuf message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {

@@ -6,6 +6,7 @@ mod cluster;
 mod elections;
 pub(crate) mod health;
 mod identity;
+mod history;
 mod kv;
 mod leases;
 mod locks;
@@ -106,6 +107,8 @@ methods! {
     "/etcdserverpb.Auth/RoleDelete": ROOT => unary(auth::delete_role),
     "/etcdserverpb.Auth/RoleGrantPermission": ROOT => unary(auth::grant_permission),
     "/etcdserverpb.Auth/RoleRevokePermission": ROOT => unary(auth::revoke_permission),
+    "/iospb.History/Changes": STORE => unary(history::list),
+    "/iospb.History/Revision": STORE => unary(history::revision),
 }
 
 /// Serves a method with one request and one reply.

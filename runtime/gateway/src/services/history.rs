@@ -1,0 +1,77 @@
+//! The service `History`: who changed a key, and when.
+
+use super::{OperationResult, only_result, request};
+use crate::{
+    calls::Call,
+    error::{self, Error},
+    messages::iospb::{self, HistoryChange, HistoryRequest, HistoryResponse, RevisionRequest, RevisionResponse},
+};
+use bytes::Bytes;
+use iosdb_core::{Revision, UnixTime, client::ExecutionMode, message::ReadMode};
+use iosdb_store::{Author, ChangeQuery, Keys, Operation, StampedEvent};
+
+// `history.proto` quotes these numbers.
+const DEFAULT_PAGE: u32 = 100;
+const PAGE_MAX: u32 = 1000;
+const DEFAULT_VALUE_LEN: u32 = 4096;
+
+const READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
+
+pub async fn list(call: &Call, asked: HistoryRequest) -> Result<HistoryResponse, Error> {
+    let mut range_end = Vec::new();
+    let query = ChangeQuery {
+        keys: if asked.prefix { Keys::with_prefix(&asked.key, b"", &mut range_end) } else { Keys::One(&asked.key) },
+        first: Revision(0),
+        last: Revision(asked.before_revision.wrapping_sub(1)),
+        newest_first: true,
+        cursor: Some(asked.cursor).filter(|cursor| *cursor > 0),
+        limit: if asked.limit == 0 { DEFAULT_PAGE } else { asked.limit.min(PAGE_MAX) },
+        value_bytes: if asked.value_bytes == 0 { DEFAULT_VALUE_LEN } else { asked.value_bytes },
+        previous: true,
+    };
+    let (revision, reply) = call.execute(READ, request(Operation::Changes(query))).await?;
+    call.charge_reply(reply.len())?;
+    let OperationResult::Changes(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    Ok(HistoryResponse {
+        changes: page.changes.items().map(|it| change(&reply, &it)).collect(),
+        more: page.cursor.is_some(),
+        cursor: page.cursor.unwrap_or(0),
+        oldest_revision: page.oldest.0,
+        revision: revision.0,
+    })
+}
+
+pub async fn revision(call: &Call, asked: RevisionRequest) -> Result<RevisionResponse, Error> {
+    let time = UnixTime(asked.time_ms.max(0).cast_unsigned());
+    let (_, reply) = call.execute(READ, request(Operation::RevisionAt { time })).await?;
+    let OperationResult::Number(revision) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    Ok(RevisionResponse { revision: revision.cast_unsigned() })
+}
+
+fn change(reply: &Bytes, change: &StampedEvent<'_>) -> HistoryChange {
+    let &StampedEvent { event, stamp, value_len, previous_len, is_compacted } = change;
+    HistoryChange {
+        revision: event.revision.0,
+        time_ms: stamp.time.0.cast_signed(),
+        author: author(stamp.author),
+        key: reply.slice_ref(event.pair.key),
+        deleted: event.deleted,
+        created: event.pair.metadata.version == 1,
+        value: reply.slice_ref(event.pair.value),
+        size: value_len,
+        prev_value: event.previous.map_or_else(Bytes::new, |previous| reply.slice_ref(previous.value)),
+        prev_size: previous_len,
+        lease: event.previous.filter(|_| event.deleted).unwrap_or(event.pair).metadata.lease.0.cast_signed(),
+        compacted: is_compacted,
+    }
+}
+
+pub(super) fn author(author: Author<'_>) -> Option<iospb::Author> {
+    (author != Author::Unknown).then(|| iospb::Author {
+        user: author.user().unwrap_or_default().to_owned(),
+        address: author.address().map_or_else(String::new, |address| address.to_string()),
+        program: author.program().unwrap_or_default().to_owned(),
+        verified: author.user().is_some(),
+        lease_expiry: author == Author::LeaseExpiry,
+    })
+}
