@@ -138,7 +138,7 @@ fn downgrade_works_until_level_is_raised() {
         cluster.observer.0.clear();
         let change = Change { level: new, ..cluster.node(N0).unwrap().roster().as_change() };
         let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
-        cluster.request(N0, request);
+        cluster.request(N0, request.by(users::caller("root")));
         cluster.run_for(Span::secs(1));
         assert_eq!(cluster.node(N0).unwrap().epoch(), change.epoch);
         let written = std::mem::take(&mut cluster.observer.0);

@@ -17,7 +17,7 @@ use core::ops::Bound;
 use iosdb_core::{
     CallerRef, LeaseId, Revision, UnixTime,
     audit::{self, AuditResult},
-    service::{ApplyContext, Captured, hash_words},
+    service::{Captured, hash_words},
 };
 use serde::{Deserialize, Serialize};
 
@@ -206,13 +206,6 @@ impl Store {
     /// Who has granted a lease, and when.
     pub fn lease_stamp(&self, lease: LeaseId) -> Stamp<'_> {
         self.stamps.unpack(self.stamps.grants.get(&lease.0).copied().unwrap_or_default())
-    }
-
-    /// Executes a request again, with the time and author of its first execution.
-    pub fn apply_stamped(&mut self, stamp: Stamp<'_>, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        self.stamps.set_time(stamp.time, self.revision);
-        self.stamps.begin_as(stamp);
-        self.execute(at, request, reply);
     }
 
     /// Counts the references of the changes from `start` on. They are final, so a rollback has nothing to take back.

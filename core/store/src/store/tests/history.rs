@@ -48,7 +48,7 @@ fn a_key_whose_last_change_was_freed_can_be_prefetched() {
 fn histories_are_equal_only_with_the_same_changes_and_compaction() {
     let history = |key: &[u8], compacted| {
         let mut history = History::new(Position(0), Revision(compacted));
-        history.push(Revision(2), Key::new(key), None, false);
+        history.push(Revision(2), Key::new(key), None, false, Default::default());
         history
     };
     assert_eq!(history(b"a", 0), history(b"a", 0));

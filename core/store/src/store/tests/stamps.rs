@@ -1,6 +1,7 @@
 //! Tests of times and authors. The simulator's model checks the reads of the history in all their variants.
 
 use super::*;
+use crate::store::history::Change;
 use iosdb_core::Caller;
 
 fn client(host: u8, program: &str) -> Caller {
@@ -98,7 +99,7 @@ fn a_stamp_adds_at_most_16_bytes_to_a_change() {
     type PlainEntry = (Box<[u8]>, Metadata, Position, u64);
     type PlainChange = (Revision, Key, Option<PlainEntry>, bool);
     // A change that creates a key adds an entry too.
-    assert_eq!(size_of::<Option<crate::store::history::Change>>() - size_of::<Option<PlainChange>>(), 8);
+    assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
     let [plain, stamped] = [0, 5].map(|millis| {
         let store = &mut Store::default();
