@@ -33,7 +33,9 @@ fn check_request(bytes: &[u8]) {
     let mut query_reply = Vec::new();
     before.query(bytes, &mut query_reply);
     assert!(Reply::decode(&query_reply).is_ok(), "the reply to a read cannot be decoded");
-    if before.check(Access::Read, bytes).is_ok() {
+    if Operation::is_size_query(bytes) {
+        assert!(before.check(Access::Write, bytes).is_err() && !changed, "a size query must stay out of the log");
+    } else if before.check(Access::Read, bytes).is_ok() {
         assert!(before.check(Access::Write, bytes).is_ok(), "a valid read is also valid as a write");
         assert!(!changed, "a read changed something");
         assert_eq!(query_reply, reply);

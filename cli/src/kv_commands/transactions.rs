@@ -67,7 +67,9 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::Leases { leases, more } => {
             json!({"leases": leases.items().map(|lease| lease.to_string()).collect::<Vec<_>>(), "more": more})
         }
-        OperationReply::Done | OperationReply::Auth(_) | OperationReply::Changes(_) => json!({}),
+        OperationReply::Done | OperationReply::Sizes(_) | OperationReply::Auth(_) | OperationReply::Changes(_) => {
+            json!({})
+        }
     }
 }
 

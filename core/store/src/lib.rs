@@ -47,7 +47,9 @@ mod limits;
 mod paging;
 mod reply;
 mod request;
+mod sizes;
 mod store;
+mod summary;
 mod watch;
 
 pub use author::{Author, ProgramName, Stamp};
@@ -61,5 +63,7 @@ pub use request::{
     BadRequest, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
     Transaction, check, encode, is_refresh, split_rewrites,
 };
+pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
 pub use store::{Limits, Store, TTL_MAX, TTL_MIN};
+pub use summary::Summary;
 pub use watch::{Event, Watch};

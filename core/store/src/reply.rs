@@ -17,6 +17,7 @@
 //!          0b                                                  done, without a result
 //!          0c  byte*                                           the reply to a request about users
 //!          0d  page                                            changes of the history
+//!          20  page                                            sizes
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
@@ -126,6 +127,7 @@ pub enum OperationReply<'a> {
         /// Whether more leases follow these.
         more: bool,
     },
+    Sizes(crate::SizePage<'a>),
     /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
     Auth(AuthReply),
@@ -330,8 +332,14 @@ const LEASES: u8 = 10;
 const DONE: u8 = 11;
 const AUTH: u8 = 12;
 const CHANGES: u8 = 13;
+const SIZES: u8 = 32;
 
 impl<'a> Reply<'a> {
+    /// Whether these bytes are a [`Reply::Refused`], without decoding them.
+    pub fn is_refusal(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&REFUSED)
+    }
+
     /// Decodes a reply. Keys and values are slices of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeReplyError> {
         let mut from = Cursor::new(bytes);
@@ -408,6 +416,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
         },
         LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
         CHANGES => OperationReply::Changes(ChangePage::decode(from)?),
+        SIZES => OperationReply::Sizes(Codec::decode(from)?),
         DONE => OperationReply::Done,
         AUTH => OperationReply::Auth(AuthReply::decode(from)?),
         _ => return None,
@@ -521,6 +530,11 @@ impl<'a> Writer<'a> {
     pub fn created_key(&mut self, key: &[u8]) {
         self.out.push(CREATED_KEY);
         push_bytes(self.out, key);
+    }
+
+    pub fn sizes(&mut self, page: crate::SizePage<'_>) {
+        self.out.push(SIZES);
+        page.encode(self.out);
     }
 
     pub fn granted(&mut self, lease: LeaseId, ttl: Span) {

@@ -21,6 +21,7 @@
 //!            11  list of bytes                               a request about users
 //!            12  query                                       read the history
 //!            13  time u64                                    find the revision of a time
+//!            20  query                                       measure sizes
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -90,6 +91,8 @@ pub enum Operation<'a> {
     Leases {
         from: LeaseId,
     },
+    /// Measures the keys below a prefix, or their history. Only a read may do so: it never enters the log.
+    Sizes(crate::SizeQuery<'a>),
     /// Discards the history before this revision. Older states can no longer be read or watched.
     Compact {
         revision: Revision,
@@ -156,6 +159,12 @@ impl<'a> Operation<'a> {
         matches!(request.first(), Some(&(CHANGES | REVISION_AT)))
     }
 
+    /// Whether the first operation of `request` is [`Operation::Sizes`].
+    #[inline]
+    pub fn is_size_query(request: &[u8]) -> bool {
+        request.first() == Some(&SIZES)
+    }
+
     /// Whether the operation can change the store.
     pub fn writes(&self) -> bool {
         match self {
@@ -164,6 +173,7 @@ impl<'a> Operation<'a> {
             Operation::If { then, otherwise, .. } => {
                 [then, otherwise].iter().any(|list| list.into_iter().flatten().any(|operation| operation.writes()))
             }
+            Operation::Sizes(_) => false,
             Operation::Auth(request) => request.writes(),
             _ => true,
         }
@@ -183,6 +193,7 @@ impl<'a> Operation<'a> {
             Operation::Revoke { .. } => "lease revocation",
             Operation::ShowLease { .. } => "lease query",
             Operation::Leases { .. } => "lease list",
+            Operation::Sizes(_) => "size query",
             Operation::Compact { .. } => "compaction",
             Operation::RaiseRevision { .. } => "raise of the revision",
             Operation::AllowRewrites => "permission to rewrite",
@@ -200,6 +211,7 @@ impl<'a> Operation<'a> {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest_bound()),
             Operation::Changes(query) => Some(query.keys.longest_bound()),
             Operation::PutSequential { prefix, .. } => Some(prefix),
+            Operation::Sizes(query) => Some(query.prefix),
             Operation::If { then, .. } => then.into_iter().next()??.key(),
             _ => self.written_key(),
         }
@@ -217,6 +229,7 @@ impl<'a> Operation<'a> {
         match *self {
             Put(put) => Some(put.key),
             Increment { key, .. } => Some(key),
+            Operation::Sizes(_) => None,
             // The key of a sequential put is new, and is not known until the put is executed.
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
@@ -243,6 +256,7 @@ impl<'a> Operation<'a> {
             Grant { .. }
                 | Refresh { .. }
                 | Revoke { .. }
+                | Operation::Sizes(_)
                 | ShowLease { .. }
                 | Leases { .. }
                 | Compact { .. }
@@ -281,6 +295,7 @@ const ALLOW_LARGE: u8 = 16;
 const AUTH: u8 = 17;
 const CHANGES: u8 = 18;
 const REVISION_AT: u8 = 19;
+const SIZES: u8 = 32;
 
 mod delete_flags {
     pub const LIMIT: u8 = 1;
@@ -336,6 +351,10 @@ impl<'a> Codec<'a> for Operation<'a> {
                 out.push(u8::from(keys));
             }
             Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
+            Operation::Sizes(query) => {
+                out.push(SIZES);
+                query.encode(out);
+            }
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
             Operation::Changes(query) => {
@@ -382,6 +401,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             REVOKE => Operation::Revoke { lease: LeaseId(from.u64()?) },
             SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },
             LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
+            SIZES => Operation::Sizes(Codec::decode(from)?),
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
             CHANGES => Operation::Changes(ChangeQuery::decode(from)?),

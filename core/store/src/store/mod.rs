@@ -14,6 +14,7 @@ mod leases;
 mod quota;
 mod read;
 mod restore;
+mod sizes;
 mod snapshot;
 mod stamps;
 mod table;
@@ -364,6 +365,9 @@ impl Service for Store {
         if let Some(Operation::Changes(_)) = List::new(request).items().next() {
             return self.page_visits();
         }
+        if Operation::is_size_query(request) {
+            return self.size_query_cost();
+        }
         let is_short =
             |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }) | Operation::Auth(_));
         if List::new(request).items().all(is_short) { 0 } else { self.len() }
@@ -372,6 +376,9 @@ impl Service for Store {
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
         check_length(self.limits.request_bytes_max, request)?;
         let required_access = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
+        if access == Access::Write && Operation::is_size_query(request) {
+            return Err(RequestError::Invalid("a size query must be sent as a read".to_string()));
+        }
         if access == Access::Read && required_access == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
         }

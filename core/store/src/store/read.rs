@@ -63,6 +63,10 @@ impl Store {
                 let attached_keys = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
                 writer.lease([lease.0, expiry.ttl.0, left.0], attached_keys)
             }
+            Operation::Sizes(query) if pagination == Pagination::Allowed => {
+                self.read_sizes(query, writer);
+                Ok(())
+            }
             Operation::Leases { from } => {
                 writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())

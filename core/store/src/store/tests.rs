@@ -92,6 +92,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
             let keys: Vec<_> = keys.items().map(|key| key.escape_ascii().to_string()).collect();
             format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
         }
+        OperationReply::Sizes(page) => format!("{page:?}"),
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
         OperationReply::Changes(page) => {
             let show = |it: StampedEvent<'_>| {

@@ -13,7 +13,7 @@ use iosdb_core::{
     rights::Denial,
 };
 use iosdb_store::{
-    ExecutionError, Keys, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,
+    ExecutionError, Keys, Measure, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,
     auth::AuthRequest,
     recipes::{RecipeInput, Report},
 };
@@ -77,7 +77,7 @@ kinds! {
     // The store never gives the `never` answers while replies stay below their size limit.
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
-        Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
+        Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
         AllowRewrites AllowLarge Alarm Auth Changes RevisionAt
     };
     // `RenewToken` is not a goal: a token is renewed only after minutes.
@@ -88,6 +88,7 @@ kinds! {
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };
+    Measure<'_> { Keys History Children Matches };
     PutLease { To Keep };
     Relation { Equal NotEqual Less Greater };
     Target<'_> { Value Version Created Modified Lease };
@@ -100,7 +101,7 @@ kinds! {
         WatchNoPuts WatchNoDeletes WatchStale ChangesNewestFirst ChangesCursor
     };
     OperationReply<'_> {
-        Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done Auth Changes
+        Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Done Auth Changes
     };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {

@@ -79,6 +79,7 @@ impl Coverage {
                     self.record_operation(nested);
                 }
             }
+            Operation::Sizes(query) => self.record_variant(&query.measure),
             Operation::Grant { lease, ttl: _ } => {
                 self.record_variant(if lease == LeaseId::NONE { &GrantWithoutId } else { &GrantWithId });
             }

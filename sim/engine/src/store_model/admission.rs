@@ -37,6 +37,9 @@ impl StoreModel {
     /// The refusal that a write must get from a member in this state, if any.
     pub fn refusal(&self, state: &State, request: &[u8]) -> Option<Refusal> {
         let (operations, limit) = (List::new(request), self.quota_bytes);
+        if let Some(Some(Operation::Sizes(_))) = operations.into_iter().next() {
+            return Some(Refusal::Invalid("a size query must be sent as a read".to_owned()));
+        }
         if let Some(alarm) = state.alarms.iter().find(|alarm| is_forbidden(alarm.kind, operations)) {
             return Some(Refusal::Alarm(alarm.kind));
         }
@@ -90,6 +93,7 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         | Operation::AllowLarge
         | Operation::AllowRewrites => kind == AlarmKind::Corrupt,
         Operation::Range(_)
+        | Operation::Sizes(_)
         | Operation::ShowLease { .. }
         | Operation::Leases { .. }
         | Operation::Changes(_)

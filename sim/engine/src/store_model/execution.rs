@@ -98,6 +98,7 @@ impl<'a> Execution<'a> {
                 let outcomes = self.run_all(if succeeded { then } else { otherwise })?;
                 return Ok([vec![6, u8::from(succeeded)], with_length(&outcomes)].concat());
             }
+            Operation::Sizes(query) => return Ok(self.sizes(query)),
             Operation::Grant { lease, ttl } => return self.grant(lease, ttl),
             Operation::Refresh { leases } => {
                 let ttls: Vec<Span> = leases.items().map(|lease| self.refresh(lease)).collect();

@@ -9,6 +9,7 @@ mod execution;
 mod random_requests;
 mod reads;
 mod stamps;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod users;

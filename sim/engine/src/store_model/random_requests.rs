@@ -12,8 +12,8 @@ use iosdb_core::{
     message::{Alarm, AlarmKind},
 };
 use iosdb_store::{
-    ChangeQuery, Codec, Compare, Keys, List, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy,
-    Target, encode_list,
+    ChangeQuery, Codec, Compare, Keys, List, Measure, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation,
+    SizeQuery, SortBy, Target, encode_list,
 };
 
 /// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
@@ -51,6 +51,7 @@ impl RandomRequests<'_> {
     pub fn request(&mut self) -> Vec<u8> {
         match self.random.below(12) {
             0..3 => self.exclusive_operation(),
+            5 if self.one_in(2) => self.size_query(),
             3..6 => self.operations(1, 0, false),
             6 => [encode_list(&[Operation::AllowRewrites]), self.operations(2, 0, true)].concat(),
             7 => [encode_list(&[Operation::AllowLarge]), self.operations(1, 0, true)].concat(),
@@ -180,6 +181,22 @@ impl RandomRequests<'_> {
             }
         }
         range
+    }
+
+    fn size_query(&mut self) -> Vec<u8> {
+        let prefix = *self.random.pick(&["", "~", "~", "~a", "~a/", "~b/a"].map(str::as_bytes));
+        let text = *self.random.pick(&["", "A", "a/", "~b", "Bytes", "000"].map(str::as_bytes));
+        let depth = self.random.below(4) as u8;
+        let measures = [Measure::Keys { depth }, Measure::History { depth }, Measure::Children, Measure::Matches(text)];
+        let measure = *self.random.pick(&measures);
+        let cursor = match measure {
+            _ if self.one_in(2) => Vec::new(),
+            Measure::History { .. } if !self.one_in(8) => {
+                [self.revision().0, self.random.below(3)].map(u64::to_le_bytes).concat()
+            }
+            _ => self.key().to_vec(),
+        };
+        encode_list(&[Operation::Sizes(SizeQuery { prefix, measure, cursor: &cursor, limit: self.limit() })])
     }
 
     fn compare(&mut self) -> Compare<'static> {

@@ -224,6 +224,7 @@ impl Rights<'_> {
                 may_compare && self.allow_all(then) && self.allow_all(otherwise)
             }
             Operation::Refresh { leases } => leases.items().all(|lease| self.own(lease)),
+            Operation::Sizes(query) => self.cover(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
             Operation::Revoke { lease } => self.own(lease),
             Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
             Operation::Changes(query) => self.cover(query.keys, Allow::Read),

@@ -96,6 +96,7 @@ impl World {
         } else {
             (self.bank_request(client_id), Some(ReadMode::Leader))
         };
+        let read_mode = read_mode.or(Operation::is_size_query(&request).then_some(ReadMode::Leader));
         let is_read = iosdb_store::check(&request).expect("the request is valid") == Access::Read;
         Some(ClientInput::Submit {
             operation: OperationId(FIRST_ID + number),

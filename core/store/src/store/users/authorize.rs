@@ -141,6 +141,7 @@ impl<'s> Check<'s> {
                     && self.all(otherwise)
             }
             Operation::Refresh { leases } => leases.into_iter().all(|lease| lease.is_some_and(|it| self.uses(it))),
+            Operation::Sizes(query) => self.reads(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
             Operation::Revoke { lease } => self.uses(lease),
             Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
             Operation::Leases { from: _ } => self.reads(Keys::ALL),

@@ -1,8 +1,8 @@
 //! Tests of users and rights, on a store with sessions. `NONINTERFERENCE_REQUESTS` sets the size of the random test.
 
 use crate::{
-    Compare, ExecutionError, Keys, List, Operation, OperationReply, Order, Part, Put, PutLease, Range, Relation, Reply,
-    SortBy, Store, Target, Watch,
+    Compare, ExecutionError, Keys, List, Measure, Operation, OperationReply, Order, Part, Put, PutLease, Range,
+    Relation, Reply, SizeQuery, SortBy, Store, Target, Watch,
     auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Subject},
     encode_list,
 };
@@ -288,7 +288,11 @@ impl Random {
     fn request(&mut self, usual: &[&'static [u8]]) -> Vec<u8> {
         let lease = LeaseId(self.pick(&[1, 2]));
         let ids = encode_list(&[lease]);
+        let measure = self.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"")]);
+        let sizes =
+            SizeQuery { prefix: self.pick(usual), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
         let alone = self.pick(&[
+            Operation::Sizes(sizes),
             Operation::Grant { lease, ttl: Span::secs(100) },
             Operation::Refresh { leases: List::new(&ids) },
             Operation::Revoke { lease },
@@ -310,6 +314,7 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
         }
         OperationReply::Written { previous } => previous.is_some_and(|pair| !may_read(pair.key)),
         OperationReply::Branch { outcomes, .. } => shows_too_much(outcomes, may_read),
+        OperationReply::Sizes(page) => page.rows.items().chain(page.largest.items()).any(|row| !may_read(row.name)),
         OperationReply::Lease { keys, .. } => keys.items().any(|key| !may_read(key)),
         _ => false,
     })

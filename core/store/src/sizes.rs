@@ -1,0 +1,121 @@
+//! The query behind `ios du`, and behind the key tree and the search of the console. It returns no values.
+//!
+//! ```text
+//! query  prefix  cursor  limit u32  (00 depth u8 | 01 depth u8 | 02 | 03 text)
+//! page   row*  row*  more u8  cursor
+//! row    name  is_prefix u8  count u64  bytes u64
+//! ```
+//! Each page reads the state of its own moment, so the sum of all pages is exact only while nobody writes.
+
+use crate::codec::{Codec, Cursor, List, push_bytes, push_words};
+use alloc::vec::Vec;
+
+/// The number of keys in [`SizePage::largest`].
+pub const LARGEST_KEYS_MAX: usize = 10;
+/// The longest text of [`Measure::Matches`].
+pub const SEARCH_BYTES_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SizeQuery<'a> {
+    pub prefix: &'a [u8],
+    pub measure: Measure<'a>,
+    /// Empty, or from the previous page.
+    pub cursor: &'a [u8],
+    /// The most rows of the page. Zero counts as one.
+    pub limit: u32,
+}
+
+/// What a query counts, and in which rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Measure<'a> {
+    /// Each key counts for its longest prefix that is at most `depth` levels below the prefix of the query.
+    Keys { depth: u8 },
+    /// The same for each change in the history, with the value that it replaced.
+    History { depth: u8 },
+    /// One row for each prefix of the next level, and for each key outside those.
+    Children,
+    /// One row for each key that contains this text, in either case of ASCII.
+    Matches(&'a [u8]),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SizePage<'a> {
+    /// Sorted by name. A prefix may have a row in several pages.
+    pub rows: List<'a, SizeRow<'a>>,
+    /// The largest keys that the rows count, largest first. Empty for the history.
+    pub largest: List<'a, SizeRow<'a>>,
+    /// Where the next page begins, if there is one.
+    pub cursor: Option<&'a [u8]>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SizeRow<'a> {
+    pub name: &'a [u8],
+    pub is_prefix: bool,
+    /// The number of keys or changes.
+    pub count: u64,
+    /// The length of their keys and values, without the overhead in memory.
+    pub bytes: u64,
+}
+
+/// The prefixes of `key` that end a level and are longer than `length`, shortest first. Each slash ends a level, except
+/// a leading one: in many stores, all keys have that.
+pub fn levels(key: &[u8], length: usize) -> impl Iterator<Item = &[u8]> {
+    (length.max(1)..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
+}
+
+impl<'a> Codec<'a> for SizeQuery<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self.prefix);
+        push_bytes(out, self.cursor);
+        out.extend_from_slice(&self.limit.to_le_bytes());
+        match self.measure {
+            Measure::Keys { depth } => out.extend_from_slice(&[0, depth]),
+            Measure::History { depth } => out.extend_from_slice(&[1, depth]),
+            Measure::Children => out.push(2),
+            Measure::Matches(text) => {
+                out.push(3);
+                push_bytes(out, text);
+            }
+        }
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (prefix, cursor, limit) = (from.bytes()?, from.bytes()?, from.u32()?);
+        let measure = match from.u8()? {
+            0 => Measure::Keys { depth: from.u8()? },
+            1 => Measure::History { depth: from.u8()? },
+            2 => Measure::Children,
+            3 => Measure::Matches(from.bytes().filter(|text| text.len() <= SEARCH_BYTES_MAX)?),
+            _ => return None,
+        };
+        Some(Self { prefix, measure, cursor, limit })
+    }
+}
+
+impl<'a> Codec<'a> for SizePage<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self.rows.bytes());
+        push_bytes(out, self.largest.bytes());
+        out.push(self.cursor.is_some().into());
+        push_bytes(out, self.cursor.unwrap_or_default());
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (rows, largest) = (List::new(from.bytes()?), List::new(from.bytes()?));
+        let page = Self { rows, largest, cursor: from.flag()?.then_some(from.bytes()?) };
+        (rows.is_valid() && largest.is_valid()).then_some(page)
+    }
+}
+
+impl<'a> Codec<'a> for SizeRow<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self.name);
+        out.push(self.is_prefix.into());
+        push_words(out, [self.count, self.bytes]);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { name: from.bytes()?, is_prefix: from.flag()?, count: from.u64()?, bytes: from.u64()? })
+    }
+}

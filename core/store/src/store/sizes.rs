@@ -1,0 +1,141 @@
+//! Evaluates a [`SizeQuery`] by a scan of bounded length. An index of sizes would slow every write down.
+
+use super::{Store, history::Position, key::Key};
+use crate::{
+    Cursor, LARGEST_KEYS_MAX, List, Measure, SizePage, SizeQuery, SizeRow, encode_list, levels, reply::Writer,
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+use core::ops::Bound;
+use iosdb_core::{Revision, service::word_bytes};
+
+/// A key costs two visits, and one more for each this many bytes. That also bounds the length of the reply.
+const KEY_BYTES_PER_VISIT: usize = 32;
+
+/// A page that is being filled.
+struct Tally<'s> {
+    query: SizeQuery<'s>,
+    rows: Vec<SizeRow<'s>>,
+    rows_max: usize,
+    index_by_name: BTreeMap<&'s [u8], usize>,
+    largest: Vec<SizeRow<'s>>,
+    visits: usize,
+    visits_max: usize,
+}
+
+impl Store {
+    /// An upper bound on the bytes of keys that one page reads. The number of keys says too little about that.
+    pub(super) fn size_query_cost(&self) -> usize {
+        ((self.bytes + self.history.bytes()) as usize).min(self.work_limits.request_keys * KEY_BYTES_PER_VISIT)
+    }
+
+    pub(super) fn read_sizes(&self, query: SizeQuery<'_>, writer: &mut Writer<'_>) {
+        let mut tally = Tally {
+            query,
+            rows: Vec::new(),
+            rows_max: (query.limit as usize).min(self.work_limits.range_keys).max(1),
+            index_by_name: BTreeMap::new(),
+            largest: Vec::new(),
+            visits: 0,
+            visits_max: self.work_limits.request_keys,
+        };
+        let cursor = match query.measure {
+            Measure::History { .. } => self.tally_history(&mut tally),
+            Measure::Keys { .. } | Measure::Children | Measure::Matches(_) => self.tally_keys(&mut tally),
+        };
+        tally.rows.sort_unstable_by_key(|row| row.name);
+        let (rows, largest) = (encode_list(&tally.rows), encode_list(&tally.largest));
+        writer.sizes(SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor: cursor.as_deref() });
+    }
+
+    /// Returns the first key that does not fit into the page.
+    fn tally_keys<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
+        let SizeQuery { prefix, cursor, .. } = tally.query;
+        let entries = self.entries.range(Bound::Included(&Key::new(cursor.max(prefix))));
+        let mut entries = entries.take_while(|(key, _)| key.as_slice().starts_with(prefix));
+        let (next, _) = entries.find(|&(key, entry)| !tally.add(key.as_slice(), entry.value.len()))?;
+        Some(next.as_slice().to_vec())
+    }
+
+    /// Returns the revision of the first change that does not fit into the page, and its offset in that revision.
+    fn tally_history<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
+        let (history, mut cursor) = (&self.history, Cursor::new(tally.query.cursor));
+        let first = match (cursor.u64().map(Revision), cursor.u64()) {
+            (Some(revision), Some(offset)) if revision >= history.compacted() => {
+                Position(history.first_at(revision).0.saturating_add(offset))
+            }
+            _ => history.first(),
+        };
+        let (position, next) = history.range(first..history.end()).find(|&(_, change)| {
+            !tally.add(change.key.as_slice(), change.before.as_ref().map_or(0, |entry| entry.value.len()))
+        })?;
+        Some(word_bytes([next.revision.0, position.0 - history.first_at(next.revision).0]).concat())
+    }
+}
+
+impl<'s> Tally<'s> {
+    /// Visits a key or a change. Returns false if the page has no room for it. The first one always fits.
+    fn add(&mut self, key: &'s [u8], value_bytes: usize) -> bool {
+        let is_first = self.visits == 0;
+        self.visits += 2 + key.len() / KEY_BYTES_PER_VISIT;
+        if self.visits > self.visits_max && !is_first {
+            return false;
+        }
+        let Some((name, is_prefix)) = self.name_of_row(key) else { return true };
+        let Some(row) = self.row(name, is_prefix) else { return false };
+        let bytes = (key.len() + value_bytes) as u64;
+        (row.count, row.bytes) = (row.count + 1, row.bytes + bytes);
+        let is_large = self.largest.get(LARGEST_KEYS_MAX - 1).is_none_or(|last| last.bytes < bytes);
+        if is_large && !matches!(self.query.measure, Measure::History { .. }) {
+            let rank = self.largest.partition_point(|other| other.bytes >= bytes);
+            self.largest.insert(rank, SizeRow { name: key, is_prefix: false, count: 1, bytes });
+            self.largest.truncate(LARGEST_KEYS_MAX);
+        }
+        true
+    }
+
+    /// The name of the row that counts a key, and whether that name is a prefix.
+    fn name_of_row(&self, key: &'s [u8]) -> Option<(&'s [u8], bool)> {
+        let SizeQuery { prefix, measure, .. } = self.query;
+        let mut levels = levels(key, prefix.len());
+        match measure {
+            Measure::History { .. } if !key.starts_with(prefix) => None,
+            Measure::Keys { depth } | Measure::History { depth } => {
+                Some((levels.take(depth.into()).last().unwrap_or(prefix), true))
+            }
+            Measure::Children => Some(levels.next().map_or((key, false), |child| (child, true))),
+            Measure::Matches(text) => contains(key, text).then_some((key, false)),
+        }
+    }
+
+    /// Finds or adds a row, unless the page is full.
+    fn row(&mut self, name: &'s [u8], is_prefix: bool) -> Option<&mut SizeRow<'s>> {
+        // Most keys count for the same row as the key before them.
+        if self.rows.last().is_none_or(|last| last.name != name) {
+            if let Some(index) = self.index_by_name.get(name) {
+                return self.rows.get_mut(*index);
+            } else if self.rows.len() == self.rows_max {
+                return None;
+            }
+            self.index_by_name.insert(name, self.rows.len());
+            self.rows.push(SizeRow { name, is_prefix, count: 0, bytes: 0 });
+        }
+        self.rows.last_mut()
+    }
+}
+
+/// Whether `key` contains `text`, in either case. A rolling hash rules out most positions, so that keys which almost
+/// match everywhere take no longer than others.
+fn contains(key: &[u8], text: &[u8]) -> bool {
+    const BASE: u64 = 0x9e37_79b9_7f4a_7c15;
+    let digit = |byte: &u8| u64::from(byte.to_ascii_lowercase());
+    let append = |hash: u64, byte: &u8| hash.wrapping_mul(BASE).wrapping_add(digit(byte));
+    let Some(first) = key.get(..text.len()) else { return false };
+    let (wanted, mut hash) = (text.iter().fold(0, append), first.iter().fold(0, append));
+    let (power, mut rest) = (BASE.wrapping_pow(text.len() as u32), key);
+    while hash != wanted || !rest[..text.len()].eq_ignore_ascii_case(text) {
+        let Some(next) = rest.get(text.len()) else { return false };
+        hash = append(hash, next).wrapping_sub(digit(&rest[0]).wrapping_mul(power));
+        rest = &rest[1..];
+    }
+    true
+}

@@ -1,0 +1,58 @@
+//! The operation and the key by which logs and statistics name a request.
+
+use crate::{Keys, List, Operation, Range, Watch, request::DEPTH_MAX};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Summary<'a> {
+    /// The name of the first operation.
+    pub operation: &'static str,
+    /// The first keys that it names.
+    pub keys: Option<Keys<'a>>,
+}
+
+impl<'a> Summary<'a> {
+    /// `None` if the request is malformed. The time does not grow with the length of the request.
+    pub fn of_request(request: &'a [u8]) -> Option<Self> {
+        let is_flag = |it: &_| matches!(it, Operation::AllowRewrites | Operation::AllowLarge);
+        let operation = List::new(request).into_iter().flatten().take(3).find(|it| !is_flag(it))?;
+        Some(Self { operation: operation.name(), keys: first_keys(operation, DEPTH_MAX) })
+    }
+
+    pub fn of_watch(watch: &'a [u8]) -> Option<Self> {
+        Watch::from_bytes(watch).map(|watch| Self { operation: "watch", keys: Some(watch.keys) })
+    }
+}
+
+fn first_keys(operation: Operation<'_>, depth_left: usize) -> Option<Keys<'_>> {
+    match operation {
+        Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys),
+        Operation::Changes(query) => Some(query.keys),
+        Operation::Sizes(query) => Some(Keys::From(query.prefix)),
+        Operation::If { compares, then, otherwise } => {
+            let nested = then.into_iter().chain(otherwise).next().flatten();
+            let keys = nested.and_then(|nested| first_keys(nested, depth_left.checked_sub(1)?));
+            keys.or_else(|| Some(compares.into_iter().next()??.keys))
+        }
+        other => other.key().map(Keys::One),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Transaction, encode_list};
+
+    #[test]
+    fn a_transaction_is_named_by_its_first_key_unless_it_is_nested_too_deep() {
+        let swap = Transaction::compare_and_set(b"k", None, b"v");
+        let expected = |keys| Some(Summary { operation: "transaction", keys });
+        let flagged = encode_list(&[Operation::AllowLarge, swap.operation()]);
+        assert_eq!(Summary::of_request(&flagged), expected(Some(Keys::One(b"k"))));
+        let deep = (0..=DEPTH_MAX).fold(encode_list(&[swap.operation()]), |inner, _| {
+            let (compares, then, otherwise) = (List::new(b""), List::new(&inner), List::new(b""));
+            encode_list(&[Operation::If { compares, then, otherwise }])
+        });
+        assert_eq!(Summary::of_request(&deep), expected(None));
+        assert_eq!(Summary::of_request(b"nonsense"), None);
+    }
+}
