@@ -18,6 +18,7 @@ use core::{
     net::{IpAddr, SocketAddr},
 };
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The sender of a request. A clone allocates nothing. The default is anonymous.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -192,6 +193,16 @@ impl<'a> CallerRef<'a> {
     pub fn tenant(self) -> Tenant {
         let of_address = || self.address().map(|address| Tenant::of_address(address.ip()));
         self.user().map(Tenant::of_user).or_else(of_address).unwrap_or_default()
+    }
+
+    /// A hash of all parts except the port, so it is the same for all connections of a program. `None` for a caller
+    /// without an address.
+    #[inline]
+    pub fn hash_without_port(self, seed: u64) -> Option<u64> {
+        let (length, rest) = self.0.split_first()?;
+        let (address, names) = rest.split_at_checked(usize::from(*length))?;
+        let (ip, _) = address.split_last_chunk::<2>()?;
+        Some(xxh3_64_with_seed(names, xxh3_64_with_seed(ip, seed)))
     }
 
     /// Whether the request is in a session that belongs to a member, and not to its user.

@@ -82,7 +82,7 @@ pub use interface::{
 pub use level::{FIRST_LEVEL, INSIGHT_LEVEL, NEWEST_LEVEL, USERS_LEVEL};
 pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
-pub use node::{Node, OpenError};
+pub use node::{Node, OpenError, WatchStatus};
 pub use options::{
     Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal, Thrifty,
 };

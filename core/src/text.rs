@@ -165,6 +165,7 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "ChangeAnswer {}", Nonce(nonce))?;
                 flag(f, "refused", refusal.is_some())
             }
+            PeerMessage::Survey(_) => f.write_str("Survey"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
             PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view } => {
@@ -345,6 +346,7 @@ impl Display for Admin {
             Admin::Status => f.write_str("Status"),
             Admin::Report => f.write_str("Report"),
             Admin::Roster => f.write_str("Roster"),
+            Admin::Survey(topic) => write!(f, "Survey {topic:?}"),
             Admin::Transfer { to } => {
                 f.write_str("Transfer")?;
                 option(f, "to", *to)
@@ -379,6 +381,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
                 flag(f, "pending", *is_pending)
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
+            ClientResponse::Survey { tag, .. } => write!(f, "Survey tag={tag}"),
             ClientResponse::Roster { tag, roster } => write!(f, "Roster tag={tag} epoch={}", roster.in_force.epoch),
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())

@@ -14,6 +14,8 @@
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
+mod surveys;
+
 use crate::{
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
@@ -25,6 +27,8 @@ use crate::{
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
     slow::SlowLog,
     source::{Source, poll},
+    survey::Surveys,
+    usage::Meter,
 };
 use iosdb_core::{
     DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
@@ -85,6 +89,9 @@ pub(crate) struct EventLoop<S> {
     host_info: HostInfo,
     monitor: Monitor,
     audit_log: AuditLog,
+    meter: Meter,
+    surveys: Surveys,
+    questions: VecDeque<surveys::Question>,
     /// Requests that the node has refused because of overload.
     overload_refusals: u64,
     state: LoopState,
@@ -139,7 +146,8 @@ impl<S: Service> EventLoop<S> {
             is_stopping: false,
             is_disk_blocked: false,
         };
-        let Resources { clock, poll, timer, disk, stop, note_log, slow_log, host_info } = resources;
+        let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info } = resources;
+        let meter = Meter::new(clock.now(), unix_ns());
         Self {
             node,
             clock,
@@ -155,6 +163,9 @@ impl<S: Service> EventLoop<S> {
             host_info,
             monitor: Monitor::new(),
             audit_log: AuditLog::default(),
+            meter,
+            surveys: Surveys::new(unix_ns()),
+            questions: VecDeque::new(),
             overload_refusals: 0,
             state,
         }
@@ -211,6 +222,7 @@ impl<S: Service> EventLoop<S> {
             Some(self.monitor.deadline()),
             self.peers.deadline(),
             self.clients.deadline(),
+            self.surveys.deadline(),
         ];
         let timeout = if has_pending_work {
             Some(Duration::ZERO)
@@ -284,21 +296,25 @@ impl<S: Service> EventLoop<S> {
     /// [`RESPONSE_BYTES_PER_ITERATION`], or if waking the node yields a peer message or a disk operation; the next
     /// iteration does the rest.
     fn step_all(&mut self) {
-        let LoopState { inputs, out, step_started_at, .. } = &mut self.state;
         // One reading of the clock serves all inputs, because all of them had arrived by this time.
-        *step_started_at = self.clock.now();
-        let (mut counted_outputs, mut response_bytes) = (out.len(), 0);
+        self.state.step_started_at = self.clock.now();
+        self.meter.advance(self.state.step_started_at);
+        let (mut counted_outputs, mut response_bytes) = (self.state.out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
             response_bytes += out[counted_outputs..].iter().map(response_length).sum::<usize>();
             counted_outputs = out.len();
             response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
-        while let Some(input) = inputs.pop_front() {
-            self.node.step(self.clock.tick(), input, out);
-            if is_over_budget(out) {
+        while let Some(input) = self.state.inputs.pop_front() {
+            if let Input::Client { connection, request } = &input {
+                self.meter.count_request(*connection, request);
+            }
+            self.feed(input);
+            if is_over_budget(&self.state.out) {
                 return;
             }
         }
+        let LoopState { out, step_started_at, .. } = &mut self.state;
         for _ in 0..WAKES_PER_ITERATION {
             let now = self.clock.now();
             if self.node.deadline().is_none_or(|(at, _)| at > now) {
@@ -318,6 +334,9 @@ impl<S: Service> EventLoop<S> {
     /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
     fn perform_outputs(&mut self) -> Option<End> {
         let now = self.clock.now();
+        if self.has_surveys() {
+            self.advance_surveys(now);
+        }
         if let Some(end) = self.queue_outputs(now) {
             return Some(end);
         }
@@ -380,6 +399,9 @@ impl<S: Service> EventLoop<S> {
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
             self.audit_log.observe(now, &output);
+            if let Output::Reply { connection, response } = &output {
+                self.meter.count_response(now, *connection, response, |tag| self.node.watcher(*connection, tag));
+            }
             if let Output::Send { to, message: PeerMessage::Heartbeat { view, round, .. } } = &output {
                 self.peers.traffic.heartbeat_sent(now, *to, *view, *round);
             }
@@ -414,7 +436,7 @@ impl<S: Service> EventLoop<S> {
                 Output::Stopped => return Some(End::Stopped),
             }
         }
-        self.slow_log.log_step(*step_started_at, now);
+        self.slow_log.log_step(*step_started_at, now, self.meter.take_heaviest().as_deref());
         if members_changed {
             self.update_members();
         }

@@ -37,6 +37,8 @@ mod seam;
 mod server;
 mod slow;
 mod source;
+mod survey;
+mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
 pub use directory::{Directory, DirectoryError, Owner};

@@ -9,7 +9,7 @@
 //! be at least as recent as the replies that were delivered before it.
 
 use iosdb_core::{
-    Input, Latencies, Output,
+    Caller, Input, Latencies, Output, SessionId, Span,
     message::{Certificate, Refusals, Report, Utilization},
 };
 pub(crate) use iosdb_gateway::MemberStatus;
@@ -47,6 +47,17 @@ pub(crate) struct ClientUsage {
     /// Counts of refusals caused by the limits of the client side, since the member started.
     pub(crate) refusals: Refusals,
     pub(crate) certificate: Option<Certificate>,
+}
+
+/// An open connection, as an operator sees it.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionStatus {
+    pub(crate) caller: Caller,
+    pub(crate) protocol: &'static str,
+    pub(crate) age: Span,
+    pub(crate) idle: Span,
+    pub(crate) unsent_bytes: usize,
+    pub(crate) sessions: Vec<SessionId>,
 }
 
 const _: () = {

@@ -1,4 +1,4 @@
-//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of them.
+//! The slow-request log line: how long requests took, which phase took longest, and what the first of them was.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -11,8 +11,10 @@
 //! a slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many were
 //! suppressed.
 
-use iosdb_core::{Caller, Index, Note, Span, Time};
+use crate::usage::Sample;
+use iosdb_core::{Index, Note, Span, Time};
 use iosdb_net::LogLimiter;
+use tracing::field::display;
 
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {
@@ -41,7 +43,7 @@ impl Phases {
         phases.into_iter().max_by_key(|(took, _)| *took).expect("there are four").1
     }
 
-    fn log(&self, requests: u32, caller: &Caller, index: Index, suppressed: u64) {
+    fn log(&self, requests: u32, first: &Sample, index: Index, suppressed: u64) {
         tracing::warn!(
             phase = self.longest_phase(),
             took_us = micros(self.total()),
@@ -50,7 +52,9 @@ impl Phases {
             consensus_us = micros(self.consensus),
             apply_us = micros(self.apply),
             requests,
-            %caller,
+            caller = %first.caller,
+            operation = first.operation,
+            key = first.escaped_key(),
             %index,
             suppressed,
             "slow requests"
@@ -70,23 +74,25 @@ impl SlowLog {
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
     /// as their `apply` phase.
     pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &Note) {
-        if let Note::Slow { index, requests, ref caller, queue, sync, consensus } = *note {
+        if let Note::Slow { index, requests, ref first, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.limiter.record(now) {
-                phases.log(requests, caller, index, suppressed);
+                phases.log(requests, &Sample::of_payload(&first.0, &first.1), index, suppressed);
             }
         }
     }
 
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
-    /// arrived meanwhile had to wait.
-    pub(crate) fn log_step(&mut self, started_at: Time, now: Time) {
+    /// arrived meanwhile had to wait. `heaviest` is the most likely cause among the requests that it answered.
+    pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold
             && self.threshold > Span::ZERO
             && let Some(suppressed) = self.limiter.record(now)
         {
-            tracing::warn!(phase = "apply", took_us = micros(apply), suppressed, "slow requests");
+            let (caller, operation) = heaviest.map(|it| (display(&it.caller), it.operation)).unzip();
+            let (key, took_us) = (heaviest.and_then(Sample::escaped_key), micros(apply));
+            tracing::warn!(phase = "apply", took_us, caller, operation, key, suppressed, "slow requests");
         }
     }
 }
@@ -106,9 +112,9 @@ mod tests {
     fn only_slow_steps_are_logged() {
         let mut log = SlowLog::new(Span::millis(100));
         let at = |ms| Time::ZERO + Span::millis(ms);
-        log.log_step(at(3000), at(3099));
+        log.log_step(at(3000), at(3099), None);
         assert_eq!(log.limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
-        log.log_step(at(4000), at(4200));
+        log.log_step(at(4000), at(4200), None);
         assert_eq!(log.limiter.record(at(4201)), None, "a slow step has just been logged");
     }
 }

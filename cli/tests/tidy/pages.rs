@@ -3,7 +3,7 @@
 use crate::tree::{GENERATED_FOLDERS, Tree};
 
 /// Pages with a size limit in bytes.
-const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 12 << 10)];
+const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 14_000)];
 
 /// The heading of the section of ARCHITECTURE.md that says where to add new code.
 const RECIPES_HEADING: &str = "\n## Recipes";

@@ -134,6 +134,7 @@ impl Client {
             | ClientResponse::Snapshot { .. }
             | ClientResponse::SnapshotBlock { .. }
             | ClientResponse::Roster { .. }
+            | ClientResponse::Survey { .. }
             | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
         }
     }

@@ -9,7 +9,7 @@ use crate::{
     message::{Admin, LinkRefusal},
     time::{Span, Time},
 };
-use alloc::boxed::Box;
+use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// A trace event, for logs, metrics and the simulator's checks. No behaviour depends on it.
@@ -222,8 +222,8 @@ pub enum Note {
         index: Index,
         /// Number of requests.
         requests: u32,
-        /// The caller of the first request.
-        caller: Caller,
+        /// The caller and the payload of the first request. A request about a session has no payload.
+        first: Box<(Caller, Vec<u8>)>,
         /// Time until the batch was proposed, or the heartbeat round for the reads started.
         queue: Span,
         /// Time from then until the batch was durable on this disk. Zero for reads.

@@ -1,6 +1,6 @@
 //! The messages between clients and nodes.
 
-use super::{AlarmKind, Report, SnapshotSeal, Status};
+use super::{AlarmKind, Report, SnapshotSeal, Status, Topic};
 use crate::{
     caller::{Caller, Credentials},
     configuration::{Change, Configuration},
@@ -147,6 +147,8 @@ pub enum Admin {
     /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
     SnapshotBlock { seal: SnapshotSeal, number: u64 },
+    /// Asks all members about a topic, through this one.
+    Survey(Topic),
 }
 
 impl Body {
@@ -160,6 +162,7 @@ impl Body {
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
             Body::Suggest | Body::Admin(Admin::Status | Admin::Roster) => Need::Right(Right::User),
+            Body::Admin(Admin::Survey(Topic::Top | Topic::Clients)) => Need::Right(Right::User),
             Body::Admin(Admin::Report) => Need::Right(Right::Monitor),
             Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Need::Right(Right::Backup),
             Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Need::Right(Right::Operate),
@@ -317,6 +320,8 @@ pub enum ClientResponse<P = Bytes> {
         /// requests, such as registrations.
         is_pending: bool,
     },
+    /// The response to `Survey`. A node leaves the payload empty. Its driver holds the response back, and fills it in.
+    Survey { tag: u64, payload: P },
 }
 
 impl ClientResponse {
@@ -352,6 +357,7 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
+            | ClientResponse::Survey { tag, .. }
             | ClientResponse::Roster { tag, .. } => RequestKey::Tag(*tag),
         }
     }

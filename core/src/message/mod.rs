@@ -8,6 +8,7 @@ mod client;
 mod peer;
 mod report;
 mod snapshot;
+mod survey;
 
 pub use crate::{
     address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
@@ -25,3 +26,4 @@ pub use report::{
     Alarm, AlarmKind, Certificate, Host, Launch, Refusals, Report, Role, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};
+pub use survey::{SurveyMessage, Topic};

@@ -224,6 +224,8 @@ pub enum PeerMessage<P = Batch> {
         /// propose the change.
         refusal: Option<Box<str>>,
     },
+    /// A message from driver to driver. A node neither sends nor reads it.
+    Survey(Box<super::SurveyMessage>),
 }
 
 /// An operator's request for a change, on its way from a follower to the leader.
@@ -346,6 +348,7 @@ impl PeerMessage {
             | PeerMessage::Entries { .. }
             | PeerMessage::Batches { .. }
             | PeerMessage::SnapshotChunk { .. }
+            | PeerMessage::Survey(_)
             | PeerMessage::ProbeAck(_) => true,
             _ => false,
         }
@@ -406,6 +409,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Forwarded { .. }
             | PeerMessage::ForwardChange(_)
             | PeerMessage::ChangeAnswer { .. }
+            | PeerMessage::Survey(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
             | PeerMessage::Batches { .. }

@@ -40,6 +40,11 @@ impl<S: Service> Node<S> {
         self.freshness.leaderless_since = is_cut_off.then(|| self.freshness.leaderless_since.unwrap_or(self.now));
     }
 
+    /// Whether the state of this member is recent enough to decide what `caller` may see.
+    pub fn knows_rights_of(&self, caller: CallerRef<'_>) -> bool {
+        !self.replica.has_lost_state() && !self.has_outdated_rights(caller)
+    }
+
     /// Whether `caller` must use another member, because this member may have missed a revocation of the caller's
     /// rights.
     #[inline]

@@ -65,6 +65,7 @@ use ready_reads::ReadyReads;
 use replay::{StateReplay, execute_batch};
 use requests::reply;
 use snapshots::BlockRequest;
+pub use watches::WatchStatus;
 use watches::Watches;
 
 /// The reason why a node fails to open.
@@ -420,6 +421,10 @@ impl<S: Service> Node<S> {
         Ok(((!replica.has_lost_state()).then_some((machine, history)), answer))
     }
 
+    pub fn id(&self) -> NodeId {
+        self.config.node
+    }
+
     /// The index up to which all entries have been executed.
     pub fn applied(&self) -> Index {
         self.applied
@@ -504,6 +509,21 @@ impl<S: Service> Node<S> {
     /// [`Note::Installed`].
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
         self.replica.addresses()
+    }
+
+    /// See [`Replica::level_of`].
+    pub fn level_of(&self, peer: NodeId) -> Option<u32> {
+        self.replica.level_of(peer)
+    }
+
+    /// The open watches of this node's clients.
+    pub fn watches(&self) -> impl Iterator<Item = WatchStatus<'_>> {
+        self.watches.statuses(self.machine.revision())
+    }
+
+    /// The caller that has opened a watch.
+    pub fn watcher(&self, connection: ConnectionId, tag: u64) -> Option<CallerRef<'_>> {
+        self.watches.caller_of((connection, tag)).map(|caller| caller.borrowed())
     }
 
     fn client_addresses(&self) -> BTreeMap<NodeId, String> {

@@ -202,6 +202,7 @@ impl<S: Service> Node<S> {
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
             _ if self.phase != Phase::Running => Err(Refusal::NotReady),
+            Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {
                 self.with_turn(out, |replica, turn| replica.transfer_requested(turn, (connection, tag), to));
                 Ok(None)
@@ -212,9 +213,7 @@ impl<S: Service> Node<S> {
                 });
                 Ok(None)
             }
-            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }
-                if self.replica.has_lost_state() || self.has_outdated_rights(caller.borrowed()) =>
-            {
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_rights_of(caller.borrowed()) => {
                 Err(Refusal::NotReady)
             }
             Admin::Snapshot { above } => self.snapshot_above(above).map(|it| Some(self.snapshot_response(tag, it))),

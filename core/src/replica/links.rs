@@ -330,6 +330,10 @@ impl Links {
         incarnations.get(voter.as_ref()?).copied()
     }
 
+    pub(super) fn level_of(&self, id: NodeId) -> Option<u32> {
+        self.peer(id).level
+    }
+
     /// Whether the binary of a peer is known not to support this level.
     pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)

@@ -336,6 +336,7 @@ impl Replica {
             PeerMessage::Forwarded { nonce, outcome } => self.forward_outcome_received(turn, from, nonce, outcome),
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
+            PeerMessage::Survey(_) => turn.ignore(Ignored::Unasked),
             PeerMessage::HighWaterAsk { nonce } => self.high_water_requested(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
                 self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
@@ -472,6 +473,11 @@ impl Replica {
     /// This node, and the members with a verified link.
     pub fn reachable(&self) -> NodeSet {
         self.links.verified().with(self.me)
+    }
+
+    /// The highest level that the program of a peer supports, if the link to that peer is up and verified.
+    pub fn level_of(&self, peer: NodeId) -> Option<u32> {
+        (self.is_peer(peer) && self.links.is_known(peer)).then(|| self.links.level_of(peer))?
     }
 
     /// The start-up settings of the members, as far as this node knows them.

@@ -271,8 +271,8 @@ impl Replica {
             let ReadRound { index, since, at, reads, .. } = sent;
             if self.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
-                let caller = reads.first().map(|read| read.caller.clone()).unwrap_or_default();
-                turn.note(Note::Slow { index, requests, caller, queue, sync: Span::ZERO, consensus });
+                let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
+                turn.note(Note::Slow { index, requests, first, queue, sync: Span::ZERO, consensus });
             }
             self.reads.confirmed.push_back((index, reads));
         }

@@ -93,10 +93,12 @@ impl ProposedBatch {
     #[cold]
     fn slow_note(&self, now: Time, batch: &Batch) -> Note {
         let durable = self.durable.unwrap_or(self.proposed);
+        let first = batch.commands_with_callers().next();
+        let first = first.map(|(caller, command)| (caller.to_caller(), command.payload().unwrap_or_default().to_vec()));
         Note::Slow {
             index: self.index,
             requests: self.batch.len() as u32,
-            caller: batch.commands_with_callers().next().map(|(caller, _)| caller.to_caller()).unwrap_or_default(),
+            first: first.unwrap_or_default().into(),
             queue: self.proposed.since(self.first_arrival),
             sync: durable.since(self.proposed),
             consensus: now.since(durable),

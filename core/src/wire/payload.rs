@@ -169,6 +169,7 @@ impl<P> PeerMessage<P> {
             }
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
+            PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
             PeerMessage::ChangeAnswer { nonce, ref refusal } => {
                 PeerMessage::ChangeAnswer { nonce, refusal: refusal.clone() }
@@ -257,6 +258,7 @@ impl<P> ClientResponse<P> {
             ClientResponse::SnapshotBlock { tag, ref payload } => {
                 ClientResponse::SnapshotBlock { tag, payload: convert(payload)? }
             }
+            ClientResponse::Survey { tag, ref payload } => ClientResponse::Survey { tag, payload: convert(payload)? },
             ClientResponse::Roster { tag, ref roster } => ClientResponse::Roster { tag, roster: roster.clone() },
         })
     }

@@ -149,6 +149,8 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded_change)),
         PeerMessage::ChangeAnswer { nonce: request_id, refusal: Some("n2 does not answer".into()) },
+        PeerMessage::Survey(SurveyMessage::Question { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
+        PeerMessage::Survey(SurveyMessage::Answer { number: 7, part: Some(vec![1, 2]) }.into()),
     ]
 }
 
@@ -193,6 +195,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Admin::Roster),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
+        ClientRequest::new(tag, Admin::Survey(Topic::Clients)),
         ClientRequest::new(
             tag,
             Body::Login(Box::new(crate::Credentials { user: "ada".into(), password: "pw".into() })),
@@ -325,5 +328,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });
     all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
+    all.push(ClientResponse::Survey { tag, payload: Bytes::from_static(b"rows") });
     all
 }

@@ -171,7 +171,10 @@ impl Operator {
                     check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;
                     match self.propose(&roster, &change, force) {
                         Ok(()) => {
-                            return Ok(EditOutcome { before: before.clone(), after: self.await_epoch(&change, force)? });
+                            return Ok(EditOutcome {
+                                before: before.clone(),
+                                after: self.await_epoch(&change, force)?,
+                            });
                         }
                         Err(why) => ChangeError::NotDone(why),
                     }

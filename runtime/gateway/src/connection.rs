@@ -33,6 +33,8 @@ pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
+    /// The caller of the last request with a token or a password. It is only shown, and gives no rights.
+    pub last_login: Option<Caller>,
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,
@@ -52,6 +54,7 @@ impl Connection {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
+            last_login: None,
             is_confidential: false,
             memory: 0,
             opened_at: None,

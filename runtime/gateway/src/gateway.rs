@@ -186,6 +186,15 @@ impl Gateway {
         caller.clone()
     }
 
+    fn record_login(&mut self, connection: ConnectionId, caller: Caller) {
+        self.connections.entry(connection).and_modify(|open| open.last_login = Some(caller));
+    }
+
+    /// Who has used a connection last, for lists of connections.
+    pub fn last_caller(&self, connection: ConnectionId) -> Option<&Caller> {
+        self.connections.get(&connection).map(|open| open.last_login.as_ref().unwrap_or(&open.caller))
+    }
+
     fn scope(&self, connection: ConnectionId) -> Scope {
         self.connections[&connection].scope
     }
@@ -443,7 +452,12 @@ impl Gateway {
     fn identified(&mut self, waiting: Unidentified, result: Result<Caller, error::Error>) {
         match (waiting, result) {
             (Unidentified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
-            (Unidentified::Request(request), Ok(caller)) => self.requests.push(HttpRequest { caller, ..*request }),
+            (Unidentified::Request(request), Ok(caller)) => {
+                if let HttpOrigin::Client(stream) = request.id.0 {
+                    self.record_login(stream.connection, caller.clone());
+                }
+                self.requests.push(HttpRequest { caller, ..*request });
+            }
             (Unidentified::Request(request), Err(error)) => {
                 self.respond_to(request.id, crate::exchange::refusal(error.code.http_status(), &error));
             }
@@ -751,6 +765,8 @@ impl Gateway {
                 CallOutput::Identified(call, caller) => {
                     if let Some(waiting) = self.unidentified.remove(&call) {
                         self.identified(waiting, Ok(caller));
+                    } else if let Some((stream, _)) = self.stream_by_call.get(&call) {
+                        self.record_login(stream.connection, caller);
                     }
                 }
                 CallOutput::CheckReadiness(check) => {

@@ -48,6 +48,7 @@ pub(super) struct Connection {
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
+    pub(super) opened_at: Time,
     /// When a request or a response last made progress.
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
@@ -72,6 +73,7 @@ impl Connection {
             is_surplus: false,
             has_http_head: false,
             identify_deadline: now,
+            opened_at: now,
             active_at: now,
             is_at_eof: false,
             is_in_read_queue: false,

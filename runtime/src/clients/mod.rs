@@ -32,7 +32,7 @@ use crate::{
     http::Router,
     metrics::{Counter, Registry},
     passwords::PasswordWorker,
-    seam::{ClientUsage, Detail, NodeStatus},
+    seam::{ClientUsage, ConnectionStatus, Detail, NodeStatus},
     source::Source,
 };
 use certificate_checks::CertificateChecks;
@@ -318,6 +318,27 @@ impl Clients {
             refusals: Refusals { requests: self.gateway.refused_calls(), ..self.table.refusals() },
             certificate: self.certificates.report(),
         }
+    }
+
+    pub(crate) fn list_connections(&self, now: Time) -> Vec<ConnectionStatus> {
+        let gateway_bytes = self.gateway.memory_by_connection();
+        let status = |(id, connection): (ConnectionId, &Connection)| {
+            let (protocol, sessions) = match &connection.protocol {
+                Protocol::Native(native) => ("native", native.sessions.clone()),
+                Protocol::Http { .. } => ("http", Vec::new()),
+                Protocol::Unknown(_) => ("unknown", Vec::new()),
+                Protocol::Closing { .. } => return None,
+            };
+            Some(ConnectionStatus {
+                caller: self.gateway.last_caller(id).unwrap_or(&connection.caller).clone(),
+                protocol,
+                age: now.since(connection.opened_at),
+                idle: now.since(connection.active_at),
+                unsent_bytes: connection.pipe.queued() + gateway_bytes.get(&id).unwrap_or(&0),
+                sessions,
+            })
+        };
+        self.table.iter().filter_map(status).collect()
     }
 
     /// Closes a connection once its queued output is sent.

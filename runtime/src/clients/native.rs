@@ -1,7 +1,7 @@
 //! The native protocol on one connection: frames become inputs of the node.
 
 use iosdb_core::{
-    Caller, ConnectionId, Credentials, Input, Time,
+    Caller, ConnectionId, Credentials, Input, SessionId, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 /// Maximum number of handshakes queued behind a connection's login. Each session on the connection sends one.
 const HANDSHAKES_MAX: usize = 4096;
+/// Maximum number of sessions that are listed for a connection. Most have one.
+const LISTED_SESSIONS_MAX: usize = 8;
 
 /// Which requests reach the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +42,8 @@ pub(super) struct Native {
     /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
     /// until they are answered.
     handshakes: Option<Vec<u64>>,
+    /// The first sessions that the connection has used and not closed.
+    pub(super) sessions: Vec<SessionId>,
 }
 
 impl Native {
@@ -76,6 +80,7 @@ impl Native {
                 _ => {
                     self.is_known_to_node = true;
                     self.is_identified |= admission == Admission::All;
+                    self.track_sessions(&request.body);
                     inputs.push_back(Input::Client { connection, request });
                     continue;
                 }
@@ -83,6 +88,19 @@ impl Native {
             self.refusals.push(ClientResponse::Refused { request: request.key(), refusal });
         }
         Ok(())
+    }
+
+    #[inline]
+    fn track_sessions(&mut self, body: &Body) {
+        match body {
+            Body::Write { session, .. } | Body::KeepAlive { session }
+                if self.sessions.len() < LISTED_SESSIONS_MAX && !self.sessions.contains(session) =>
+            {
+                self.sessions.push(*session);
+            }
+            Body::Close { session } => self.sessions.retain(|other| other != session),
+            _ => {}
+        }
     }
 
     /// Passes the requests that were deferred during the login to the node.

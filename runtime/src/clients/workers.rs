@@ -16,7 +16,7 @@
 
 use super::{Clients, connection::Accepted};
 use crate::{
-    seam::{ClientUsage, Diagnostics, MemberStatus, NodeStatus},
+    seam::{ClientUsage, ConnectionStatus, Diagnostics, MemberStatus, NodeStatus},
     source::Source,
 };
 use iosdb_core::{
@@ -28,7 +28,7 @@ use mio::{Events, Poll, Waker};
 use std::{
     collections::VecDeque,
     io, mem,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc::Sender},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -52,6 +52,7 @@ enum Order {
     Reply(ConnectionId, ClientResponse),
     Close(ConnectionId),
     Diagnostics(Box<Diagnostics>),
+    ListConnections(Sender<Vec<ConnectionStatus>>),
     Stop,
 }
 
@@ -174,6 +175,11 @@ impl Workers {
     pub(crate) fn close(&mut self, connection: ConnectionId) {
         let (handle, id) = self.owner_of(connection);
         handle.orders.push(Order::Close(id));
+    }
+
+    /// Each worker sends its connections, drops its copy of `sender`, and then wakes the event loop.
+    pub(crate) fn list_connections(&mut self, sender: &Sender<Vec<ConnectionStatus>>) {
+        self.handles.iter_mut().for_each(|handle| handle.orders.push(Order::ListConnections(sender.clone())));
     }
 
     /// The worker that owns a connection, and the worker-local connection id.
@@ -326,6 +332,12 @@ impl Worker {
                 Order::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
                 Order::Close(id) => self.clients.close_for_node(now, id),
                 Order::Diagnostics(received) => (diagnostics, self.awaits_diagnostics) = (Some(received), false),
+                Order::ListConnections(sender) => {
+                    // The receiver is gone only if the member stops.
+                    let _ = sender.send(self.clients.list_connections(now));
+                    drop(sender);
+                    wake(&self.event_loop);
+                }
                 Order::Stop => {}
             }
         }

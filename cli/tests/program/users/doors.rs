@@ -6,7 +6,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Credentials, Index, Revision, Sequence, Span,
     journal::SnapshotSeal,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Topic},
     rights::Denial,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -22,7 +22,8 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const FORBIDDEN: &str = "etcdserver: permission denied";
 /// The methods of etcd that every user may call.
-const FOR_USERS: &[&str] = &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "Revision", "WhoAmI"];
+const FOR_USERS: &[&str] =
+    &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "Revision", "WhoAmI", "Top", "Clients"];
 
 /// A length-delimited field of a protobuf message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
@@ -214,8 +215,10 @@ fn every_native_request_checks_its_caller() {
         Admin::Snapshot { above: Index(0) }.into(),
         Admin::SnapshotBlock { seal, number: 0 }.into(),
     ];
-    let for_users: [Body; 6] = [
+    let for_users: [Body; 8] = [
         Admin::Status.into(),
+        Admin::Survey(Topic::Top).into(),
+        Admin::Survey(Topic::Clients).into(),
         Admin::Roster.into(),
         Body::Suggest,
         Body::Register,

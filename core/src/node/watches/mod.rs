@@ -118,6 +118,16 @@ struct Watch {
     reported: Revision,
 }
 
+/// An open watch, as an operator sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct WatchStatus<'w> {
+    pub caller: &'w Caller,
+    /// The watched keys, as the service encodes them.
+    pub request: &'w [u8],
+    /// The number of revisions from the first unsent one to the current one.
+    pub behind: u64,
+}
+
 /// The last response, cached because many clients may watch the same keys.
 struct CachedResponse {
     request: Bytes,
@@ -170,6 +180,18 @@ impl Watches {
 
     pub fn count_of(&self, tenant: Tenant) -> usize {
         self.counts.of(tenant)
+    }
+
+    pub fn caller_of(&self, id: WatchId) -> Option<&Caller> {
+        self.watches.get(&id).map(|watch| &watch.caller)
+    }
+
+    pub fn statuses(&self, current: Revision) -> impl Iterator<Item = WatchStatus<'_>> {
+        self.watches.values().map(move |watch| WatchStatus {
+            caller: &watch.caller,
+            request: &watch.request,
+            behind: if watch.is_behind { current.next().0.saturating_sub(watch.next.0) } else { 0 },
+        })
     }
 
     /// Whether events can be sent now.

@@ -61,6 +61,7 @@ impl Routes {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
+            | ClientResponse::Survey { tag, .. }
             | ClientResponse::Roster { tag, .. } => {
                 let lane = *tag % self.lane_count;
                 *tag /= self.lane_count;

@@ -73,6 +73,7 @@ impl Call {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
             self.move_to_share_of_caller()?;
+            self.report_caller(self.caller.clone());
         }
         match need {
             _ if !self.auth_status().is_enabled => Ok(()),

@@ -17,6 +17,7 @@ mod ranges;
 mod large_writes;
 mod recipes;
 mod transactions;
+mod usage;
 mod watches;
 
 use crate::{
@@ -109,6 +110,10 @@ methods! {
     "/etcdserverpb.Auth/RoleRevokePermission": ROOT => unary(auth::revoke_permission),
     "/iospb.History/Changes": STORE => unary(history::list),
     "/iospb.History/Revision": STORE => unary(history::revision),
+    "/iospb.Usage/Top": USER => unary(usage::top),
+    "/iospb.Usage/Clients": USER => unary(usage::clients),
+    "/iospb.Usage/Du": STORE => unary(usage::du),
+    "/iospb.Usage/Search": STORE => unary(usage::search),
 }
 
 /// Serves a method with one request and one reply.

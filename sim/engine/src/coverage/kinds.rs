@@ -47,12 +47,13 @@ macro_rules! kinds {
 }
 
 kinds! {
+    // Only the drivers of real members exchange `Survey`.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeAnswer
-    };
+    } never { Survey };
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
@@ -62,10 +63,10 @@ kinds! {
     Body {
         Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
     } never { Login };
-    Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
+    Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster
-        Progress
+        Progress Survey
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted

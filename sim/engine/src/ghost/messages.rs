@@ -113,6 +113,7 @@ impl Ghost {
             | PeerMessage::Batches { .. }
             | PeerMessage::Probe(_)
             | PeerMessage::ProbeAck(_)
+            | PeerMessage::Survey(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }

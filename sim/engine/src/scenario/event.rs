@@ -125,6 +125,7 @@ impl Subject {
         let (kind, view, index) = match message {
             PeerMessage::Hello(_) => (MessageKind::Hello, None, None),
             PeerMessage::Launched(_) => (MessageKind::Launched, None, None),
+            PeerMessage::Survey(_) => unreachable!("a node sends no survey"),
             PeerMessage::Standing(_) => (MessageKind::Standing, None, None),
             PeerMessage::Refused { .. } => (MessageKind::Refused, None, None),
             PeerMessage::PreVote { view } => (MessageKind::PreVote, Some(*view), None),

@@ -1,0 +1,74 @@
+//! The service `Usage`: who uses the cluster, and what fills it.
+
+use super::{only_result, request};
+use crate::{
+    calls::Call,
+    code::Code,
+    error::{self, Error},
+    messages::iospb::{
+        self, ClientsRequest, ClientsResponse, DuRequest, SearchRequest, SizesResponse, TopRequest, TopResponse,
+    },
+};
+use iosdb_core::{
+    client::ExecutionMode,
+    message::{Admin, ClientRequest, ClientResponse, ReadMode, Topic},
+};
+use iosdb_store::{Measure, Operation, OperationReply, SEARCH_BYTES_MAX, SizeQuery, SizeRow};
+use prost::Message;
+
+/// The most rows of a page. Their JSON is written in one step.
+const ROWS_MAX: u32 = 1000;
+
+pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
+    survey(call, Topic::Top).await
+}
+
+pub async fn clients(call: &Call, _: ClientsRequest) -> Result<ClientsResponse, Error> {
+    survey(call, Topic::Clients).await
+}
+
+pub async fn du(call: &Call, DuRequest { prefix, cursor, limit, history }: DuRequest) -> Result<SizesResponse, Error> {
+    let measure = if history { Measure::History { depth: 1 } } else { Measure::Children };
+    sizes(call, SizeQuery { prefix: &prefix, measure, cursor: &cursor, limit }).await
+}
+
+pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse, Error> {
+    let SearchRequest { prefix, cursor, limit, text } = request;
+    if text.len() > SEARCH_BYTES_MAX {
+        return Err(Error::with_text(
+            Code::InvalidArgument,
+            format!("the text has more than {SEARCH_BYTES_MAX} bytes"),
+        ));
+    }
+    sizes(call, SizeQuery { prefix: &prefix, measure: Measure::Matches(&text), cursor: &cursor, limit }).await
+}
+
+/// Asks all members about a topic. The driver has encoded the reply.
+pub async fn survey<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
+    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
+        ClientResponse::Survey { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),
+        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        _ => Err(error::UNEXPECTED_REPLY),
+    }
+}
+
+async fn sizes(call: &Call, query: SizeQuery<'_>) -> Result<SizesResponse, Error> {
+    let limit = if query.limit == 0 { ROWS_MAX } else { query.limit.min(ROWS_MAX) };
+    let payload = request(Operation::Sizes(SizeQuery { limit, ..query }));
+    let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), payload).await?;
+    call.charge_reply(reply.len())?;
+    let OperationReply::Sizes(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    let row = |SizeRow { name, is_prefix, count, bytes }| iospb::SizeRow {
+        key: reply.slice_ref(name),
+        is_prefix,
+        count,
+        bytes,
+    };
+    Ok(SizesResponse {
+        rows: page.rows.items().map(row).collect(),
+        largest: page.largest.items().map(row).collect(),
+        more: page.cursor.is_some(),
+        cursor: reply.slice_ref(page.cursor.unwrap_or_default()),
+        revision: revision.0.cast_signed(),
+    })
+}

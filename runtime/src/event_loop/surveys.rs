@@ -1,0 +1,148 @@
+//! Connects [surveys](crate::survey) to the node, to the links and to the client side.
+
+use super::EventLoop;
+use crate::{
+    seam::ConnectionStatus,
+    survey::{Parts, SurveyRequest},
+    usage::{self, Viewer},
+};
+use iosdb_core::{
+    Caller, INSIGHT_LEVEL, Input, NodeId, NodeSet, Output, Time,
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage, Topic},
+    service::Service,
+};
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+/// The most questions that wait for this member's workers. Further ones get no answer.
+const QUESTIONS_MAX: usize = 32;
+
+/// A question to this member.
+pub(super) struct Question {
+    from: NodeId,
+    number: u64,
+    topic: Topic,
+    caller: Caller,
+    connections: Vec<ConnectionStatus>,
+    /// Closed once all workers that were asked have listed their connections.
+    lists: Receiver<Vec<ConnectionStatus>>,
+}
+
+impl Question {
+    /// Takes the lists that have arrived, and returns whether those are all.
+    fn collect_lists(&mut self) -> bool {
+        loop {
+            match self.lists.try_recv() {
+                Ok(list) => self.connections.extend(list),
+                Err(error) => return error == TryRecvError::Disconnected,
+            }
+        }
+    }
+}
+
+impl<S: Service> EventLoop<S> {
+    /// Passes an input to the node or to the surveys.
+    #[inline]
+    pub(super) fn feed(&mut self, input: Input) {
+        let now = self.clock.tick();
+        match input {
+            Input::Peer { from, message: PeerMessage::Survey(message) } => {
+                if self.node.level_of(from).is_some() {
+                    self.receive_survey(from, *message);
+                }
+            }
+            Input::Client {
+                connection,
+                request: ClientRequest { tag, caller, body: Body::Admin(Admin::Survey(topic)) },
+            } => {
+                self.admit_survey(now, SurveyRequest { connection, tag, topic, caller });
+            }
+            input => self.node.step(now, input, &mut self.state.out),
+        }
+    }
+
+    /// Lets the node check the rights of a client. If the node admits the request, its response is held back.
+    #[cold]
+    fn admit_survey(&mut self, now: Time, survey: SurveyRequest) {
+        let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);
+        let (request, first_new) = (ClientRequest::new(tag, Admin::Survey(topic)).by(caller), out.len());
+        self.node.step(now, Input::Client { connection, request }, out);
+        let admits = |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::Survey { .. }, .. });
+        if out.extract_if(first_new.., admits).count() > 0 && !self.surveys.push(survey) {
+            let response = ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED };
+            out.push(Output::Reply { connection, response });
+        }
+    }
+
+    pub(super) fn has_surveys(&self) -> bool {
+        !self.questions.is_empty() || self.surveys.deadline().is_some()
+    }
+
+    /// Asks, answers and finishes what is due. Messages and responses join the outputs of the node.
+    pub(super) fn advance_surveys(&mut self, now: Time) {
+        let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
+        if let Some((number, SurveyRequest { topic, caller, .. })) = self.surveys.start(now, &members) {
+            for member in members {
+                match self.node.level_of(member) {
+                    None if member != me => self.surveys.record(number, member, Err("there is no link to it")),
+                    // An older program would close the link.
+                    Some(..INSIGHT_LEVEL) => self.surveys.record(number, member, Err("it runs an older version")),
+                    _ => self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() }),
+                }
+            }
+        }
+        while let Some(question) = self.questions.pop_front_if(Question::collect_lists) {
+            let Question { from, number, .. } = question;
+            let part = self.node.knows_rights_of(question.caller.borrowed()).then(|| self.answer_survey(now, question));
+            self.send_survey(from, SurveyMessage::Answer { number, part });
+        }
+        while let Some((SurveyRequest { connection, tag, topic, .. }, parts)) = self.surveys.take_finished(now) {
+            let response = ClientResponse::Survey { tag, payload: Self::finish_survey(topic, parts).into() };
+            self.state.out.push(Output::Reply { connection, response });
+        }
+    }
+
+    fn send_survey(&mut self, to: NodeId, message: SurveyMessage) {
+        if to == self.node.id() {
+            self.receive_survey(to, message);
+        } else {
+            self.state.out.push(Output::Send { to: NodeSet::only(to), message: PeerMessage::Survey(message.into()) });
+        }
+    }
+
+    #[cold]
+    fn receive_survey(&mut self, from: NodeId, message: SurveyMessage) {
+        match message {
+            SurveyMessage::Question { .. } if self.questions.len() == QUESTIONS_MAX => {}
+            SurveyMessage::Question { number, topic, caller } => {
+                let ((sender, lists), mut connections) = (channel(), Vec::new());
+                if topic == Topic::Clients {
+                    connections = self.clients.list_connections(self.clock.now());
+                    self.workers.list_connections(&sender);
+                }
+                self.questions.push_back(Question { from, number, topic, caller, connections, lists });
+            }
+            SurveyMessage::Answer { number, part } => {
+                self.surveys.record(number, from, part.ok_or("its copy of the users and roles is out of date"));
+            }
+        }
+    }
+
+    /// The part of this member.
+    fn answer_survey(&mut self, now: Time, question: Question) -> Vec<u8> {
+        let (service, caller) = (self.node.service(), question.caller.borrowed());
+        let may = |action: iosdb_core::rights::Action<'_>| service.authorize(caller, action).is_ok();
+        let viewer = Viewer::new(caller, &may);
+        match question.topic {
+            Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
+            Topic::Clients => usage::connections::part(question.connections, self.node.watches(), &viewer),
+        }
+    }
+
+    /// The payload of the response to the client.
+    fn finish_survey(topic: Topic, parts: Parts) -> Vec<u8> {
+        match topic {
+            Topic::Top => usage::top::merge(parts),
+            Topic::Clients => usage::connections::merge(parts),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The lists of connections and watches.
+
+use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
+use crate::{seam::ConnectionStatus, survey::Parts};
+use bytes::Bytes;
+use iosdb_core::WatchStatus;
+use iosdb_gateway::messages::iospb::{ClientConnection, ClientWatch, ClientsResponse};
+use iosdb_store::{Keys, Watch};
+use prost::Message;
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The most connections in the part of a member, and the most watches. The part must fit into the header of a frame.
+const ROWS_MAX: usize = 500;
+
+pub(crate) fn part<'w>(
+    mut connections: Vec<ConnectionStatus>,
+    watches: impl Iterator<Item = WatchStatus<'w>>,
+    viewer: &Viewer<'_>,
+) -> Vec<u8> {
+    connections.retain(|connection| viewer.sees(connection.caller.borrowed()));
+    let mut watches: Vec<_> = watches.filter(|watch| viewer.sees(watch.caller.borrowed())).collect();
+    let (connection_count, watch_count) = (connections.len() as u64, watches.len() as u64);
+    // The node knows the watches of etcd's clients by connections of the gateway, so only the address links the two.
+    let mut watches_by_address = BTreeMap::new();
+    for run in watches.chunk_by(|one, other| one.caller == other.caller) {
+        *watches_by_address.entry(run[0].caller.borrowed().address()).or_insert(0) += run.len() as u64;
+    }
+    keep_first(&mut connections, ROWS_MAX, |connection| (Reverse(connection.unsent_bytes), connection.idle));
+    keep_first(&mut watches, ROWS_MAX, |watch| Reverse(watch.behind));
+    let watches_of = |it: &ConnectionStatus| *watches_by_address.get(&it.caller.borrowed().address()).unwrap_or(&0);
+    let connections = connections.iter().map(|status| connection(status, watches_of(status))).collect();
+    let watches = watches.iter().map(|status| watch(status, viewer)).collect();
+    ClientsResponse { connections, watches, connection_count, watch_count, missing: Vec::new() }.encode_to_vec()
+}
+
+pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+    let mut all = ClientsResponse::default();
+    all.missing = decode_parts(parts, |member, part: ClientsResponse| {
+        let connections = part.connections.into_iter();
+        all.connections.extend(connections.map(|it| ClientConnection { member: member.clone(), ..it }));
+        all.watches.extend(part.watches.into_iter().map(|it| ClientWatch { member: member.clone(), ..it }));
+        all.connection_count = all.connection_count.saturating_add(part.connection_count);
+        all.watch_count = all.watch_count.saturating_add(part.watch_count);
+    });
+    all.connections.sort_by_key(|connection| (Reverse(connection.unsent_bytes), connection.idle_ms));
+    all.watches.sort_by_key(|watch| Reverse(watch.behind));
+    all.encode_to_vec()
+}
+
+fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
+    let caller = status.caller.borrowed();
+    ClientConnection {
+        member: String::new(),
+        user: or_empty(caller.user()),
+        address: or_empty(caller.address()),
+        program: or_empty(caller.program()),
+        protocol: status.protocol.to_owned(),
+        age_ms: status.age.0 / 1_000_000,
+        idle_ms: status.idle.0 / 1_000_000,
+        unsent_bytes: status.unsent_bytes as u64,
+        sessions: status.sessions.iter().map(ToString::to_string).collect(),
+        watches,
+    }
+}
+
+fn watch(status: &WatchStatus<'_>, viewer: &Viewer<'_>) -> ClientWatch {
+    let caller = status.caller.borrowed();
+    let is_readable = (viewer.may)(iosdb_core::rights::Action::Watch(status.request));
+    let keys = Watch::from_bytes(status.request).filter(|_| is_readable).map(|watch| watch.keys);
+    ClientWatch {
+        member: String::new(),
+        user: or_empty(caller.user()),
+        address: or_empty(caller.address()),
+        program: or_empty(caller.program()),
+        key: keys.map(|keys| Bytes::copy_from_slice(shortened(keys.first()))).unwrap_or_default(),
+        is_range: matches!(keys, Some(Keys::Between(..) | Keys::From(_))),
+        is_hidden: keys.is_none(),
+        behind: status.behind,
+    }
+}

@@ -1,0 +1,302 @@
+//! Counts the requests that reach the node, by client and by prefix. All protocols and threads pass this point.
+//!
+//! Each request adds to the requests, writes and received bytes of its client. All other numbers need the request to be
+//! *followed*: decoded, and remembered until its response. That would be too slow for all requests of a busy client, so
+//! a random sample of them stands for the rest.
+
+use super::{shortened, sketch::Sketch};
+use hashbrown::HashTable;
+use iosdb_core::{
+    Caller, CallerRef, ConnectionId, Span, Time,
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+};
+use iosdb_store::{Keys, Reply, Summary, levels};
+use std::{collections::BTreeMap, mem, sync::Arc};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The totals cover the current window and the one before it.
+const WINDOW: Span = Span::secs(5);
+/// This many requests of a client in one window are all followed. Of further ones, one in [`SAMPLE_WEIGHT`] is.
+const UNSAMPLED_MAX: u64 = 1000;
+const SAMPLE_WEIGHT: u64 = 64;
+/// A key counts for its prefixes down to this level.
+const LEVELS_MAX: usize = 3;
+/// The most requests that are followed at a time.
+const FOLLOWED_MAX: usize = 16_384;
+/// A request gets no response if its client disconnects. It is forgotten after this time.
+const FOLLOW_TIMEOUT: Span = Span::secs(15);
+
+/// What is kept of a request.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(crate) caller: Caller,
+    pub(crate) operation: &'static str,
+    /// Its first key, shortened.
+    pub(super) key: Option<Box<[u8]>>,
+    is_range: bool,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Counts {
+    pub(super) requests: u64,
+    pub(super) writes: u64,
+    pub(super) received_bytes: u64,
+    pub(super) responses: u64,
+    pub(super) errors: u64,
+    pub(super) sent_bytes: u64,
+    pub(super) latency_sum_us: u64,
+    pub(super) latency_max_us: u64,
+}
+
+/// The counts of the last `span`. A client comes with a recent request.
+pub(crate) struct Totals {
+    pub(super) span: Span,
+    pub(super) clients: Vec<(Arc<Sample>, Counts)>,
+    pub(super) prefixes: Vec<(Box<[u8]>, Counts)>,
+}
+
+#[derive(Default)]
+struct Window {
+    clients: Sketch<(Arc<Sample>, Counts)>,
+    prefixes: Sketch<(Box<[u8]>, Counts)>,
+}
+
+struct Followed {
+    /// A hash of the connection and of the request's key.
+    id: u64,
+    client: u64,
+    sample: Arc<Sample>,
+    /// The number of requests for which this one stands.
+    weight: u64,
+    arrived_at: Time,
+}
+
+pub(crate) struct Meter {
+    /// Unknown to clients, so that they cannot choose their bucket or evade the sample.
+    seed: u64,
+    request_count: u64,
+    now: Time,
+    started_at: Time,
+    window_end: Time,
+    /// The current window, and the previous one.
+    windows: [Window; 2],
+    followed: HashTable<Followed>,
+    /// See [`Meter::take_heaviest`]. It comes with the length of its reply.
+    heaviest: Option<(Arc<Sample>, usize)>,
+}
+
+impl Meter {
+    pub(crate) fn new(now: Time, seed: u64) -> Self {
+        let (windows, followed, heaviest) = Default::default();
+        Self { seed, request_count: 0, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
+    }
+
+    /// Sets the time at which the next requests have arrived.
+    #[inline]
+    pub(crate) fn advance(&mut self, now: Time) {
+        self.now = now;
+        if now >= self.window_end {
+            let (ended, skipped) = (mem::take(&mut self.windows[0]), now.since(self.window_end).0 / WINDOW.0);
+            self.windows[1] = if skipped == 0 { ended } else { Window::default() };
+            self.window_end = self.window_end + WINDOW.times(skipped + 1);
+            self.followed.retain(|request| now.since(request.arrived_at) < FOLLOW_TIMEOUT);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn count_request(&mut self, connection: ConnectionId, request: &ClientRequest) {
+        let (is_write, bytes) = match &request.body {
+            Body::Write { payload, .. } => (true, payload.len()),
+            Body::Read { payload, .. } | Body::Watch { payload, .. } => (false, payload.len()),
+            // These belong to a connection or to an earlier request. The observer is left out too.
+            Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } | Body::Suggest => return,
+            Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
+            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Admin(_) => (false, 0),
+        };
+        let Some(client) = request.caller.borrowed().hash_without_port(self.seed) else { return };
+        let (_, counts) = self.windows[0].clients.add(client, 1, || (Sample::of(request).into(), Counts::default()));
+        counts.add_requests(1, is_write, bytes);
+        self.request_count += 1;
+        let is_sampled = counts.requests > UNSAMPLED_MAX;
+        if !is_sampled || mix(mix(self.seed, self.request_count), 0).is_multiple_of(SAMPLE_WEIGHT) {
+            let (id, weight) = (self.id_of(connection, request.key()), if is_sampled { SAMPLE_WEIGHT } else { 1 });
+            let followed = Followed { id, client, sample: Sample::of(request).into(), weight, arrived_at: self.now };
+            self.follow(followed, is_write, bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn follow(&mut self, request: Followed, is_write: bool, bytes: usize) {
+        let Window { clients, prefixes } = &mut self.windows[0];
+        for prefix in request.sample.prefixes() {
+            let hash = xxh3_64_with_seed(prefix, self.seed);
+            let (_, counts) = prefixes.add(hash, request.weight, || (prefix.into(), Counts::default()));
+            counts.add_requests(request.weight, is_write, bytes);
+        }
+        // A short-lived client ends with a request about its session, which says nothing about its work.
+        if let Some((recent, _)) = clients.get_mut(request.client).filter(|_| bytes > 0) {
+            *recent = request.sample.clone();
+        }
+        if self.followed.len() < FOLLOWED_MAX {
+            self.followed.entry(request.id, |other| other.id == request.id, |other| other.id).insert(request);
+        }
+    }
+
+    /// `watcher` returns the caller of the connection's watch with a given tag.
+    #[inline]
+    pub(crate) fn count_response<'c>(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        response: &ClientResponse,
+        watcher: impl FnOnce(u64) -> Option<CallerRef<'c>>,
+    ) {
+        match response {
+            ClientResponse::Progress { .. } => return,
+            ClientResponse::Events { tag, payload, .. } if !payload.is_empty() => {
+                self.count_events(watcher(*tag).unwrap_or_default(), payload.len());
+            }
+            _ => {}
+        }
+        let id = self.id_of(connection, response.key());
+        if let Ok(entry) = self.followed.find_entry(id, |request| request.id == id) {
+            let (request, _) = entry.remove();
+            self.finish(now, request, response);
+        }
+    }
+
+    fn count_events(&mut self, caller: CallerRef<'_>, bytes: usize) {
+        if let Some(client) = caller.hash_without_port(self.seed) {
+            let new = || (Sample::new(&caller.to_caller(), None, "watch").into(), Counts::default());
+            self.windows[0].clients.add(client, 1, new).1.sent_bytes += bytes as u64;
+        }
+    }
+
+    #[inline(never)]
+    fn finish(&mut self, now: Time, request: Followed, response: &ClientResponse) {
+        let Followed { client, sample, weight, arrived_at, .. } = request;
+        let (is_error, bytes) = match response {
+            ClientResponse::Refused { refusal, .. } => (!matches!(refusal, Refusal::NotLeader { leader: Some(_) }), 0),
+            ClientResponse::Written { payload, .. } | ClientResponse::Read { payload, .. } => {
+                (Reply::is_refusal(payload), payload.len())
+            }
+            ClientResponse::SnapshotBlock { payload, .. } => (false, payload.len()),
+            _ => (false, 0),
+        };
+        let latency_us = now.since(arrived_at).0.div_ceil(1000);
+        let added = Counts {
+            responses: weight,
+            errors: weight * u64::from(is_error),
+            sent_bytes: weight * bytes as u64,
+            latency_sum_us: weight * latency_us,
+            latency_max_us: latency_us,
+            ..Counts::default()
+        };
+        if let Some((_, counts)) = self.windows.iter_mut().find_map(|window| window.clients.get_mut(client)) {
+            counts.add(&added);
+        }
+        for hash in sample.prefixes().map(|prefix| xxh3_64_with_seed(prefix, self.seed)) {
+            if let Some((_, counts)) = self.windows.iter_mut().find_map(|window| window.prefixes.get_mut(hash)) {
+                counts.add(&added);
+            }
+        }
+        if self.heaviest.as_ref().is_none_or(|(other, length)| (other.is_range, *length) < (sample.is_range, bytes)) {
+            self.heaviest = Some((sample, bytes));
+        }
+    }
+
+    /// Of the requests that were answered since the last call, the one that has probably taken longest to execute: one
+    /// about a range of keys, or else any, with the longest reply.
+    pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
+        self.heaviest.take().map(|(sample, _)| sample)
+    }
+
+    pub(crate) fn totals(&mut self, now: Time) -> Totals {
+        self.advance(now);
+        let [current, previous] = &self.windows;
+        Totals {
+            span: (now + WINDOW.times(2)).since(self.window_end).min(now.since(self.started_at)),
+            clients: sum(&current.clients, &previous.clients),
+            prefixes: sum(&current.prefixes, &previous.prefixes),
+        }
+    }
+
+    #[inline]
+    fn id_of(&self, connection: ConnectionId, request: RequestKey) -> u64 {
+        let (session, number) = match request {
+            RequestKey::Write(session, sequence) => (session.index.0 << 16 ^ u64::from(session.position), sequence.0),
+            RequestKey::Tag(tag) => (0, tag),
+        };
+        mix(mix(mix(self.seed, connection.0), session), number)
+    }
+}
+
+/// Adds a word to a hash, with one multiplication.
+#[inline]
+fn mix(hash: u64, word: u64) -> u64 {
+    let product = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15;
+    (product >> 64) as u64 ^ product as u64
+}
+
+fn sum<N: Clone>(current: &Sketch<(N, Counts)>, previous: &Sketch<(N, Counts)>) -> Vec<(N, Counts)> {
+    let mut sums = BTreeMap::new();
+    for (hash, (name, counts)) in current.iter().chain(previous.iter()) {
+        sums.entry(hash).or_insert_with(|| (name.clone(), Counts::default())).1.add(counts);
+    }
+    sums.into_values().collect()
+}
+
+impl Counts {
+    #[inline]
+    fn add_requests(&mut self, count: u64, is_write: bool, bytes: usize) {
+        self.requests += count;
+        self.writes += count * u64::from(is_write);
+        self.received_bytes += count * bytes as u64;
+    }
+
+    fn add(&mut self, other: &Counts) {
+        self.requests += other.requests;
+        self.writes += other.writes;
+        self.received_bytes += other.received_bytes;
+        self.responses += other.responses;
+        self.errors += other.errors;
+        self.sent_bytes += other.sent_bytes;
+        self.latency_sum_us += other.latency_sum_us;
+        self.latency_max_us = self.latency_max_us.max(other.latency_max_us);
+    }
+}
+
+impl Sample {
+    /// `name` stands in for a missing summary.
+    fn new(caller: &Caller, summary: Option<Summary<'_>>, name: &'static str) -> Self {
+        let Summary { operation, keys } = summary.unwrap_or(Summary { operation: name, keys: None });
+        let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
+        Self { caller: caller.clone(), operation, key: keys.map(|keys| shortened(keys.first()).into()), is_range }
+    }
+
+    fn of(ClientRequest { caller, body, .. }: &ClientRequest) -> Self {
+        match body {
+            Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload),
+            Body::Watch { payload, .. } => Self::new(caller, Summary::of_watch(payload), "watch"),
+            Body::Admin(_) => Self::new(caller, None, "administration"),
+            _ => Self::of_payload(caller, b""),
+        }
+    }
+
+    /// A request about a session has an empty payload.
+    pub(crate) fn of_payload(caller: &Caller, payload: &[u8]) -> Self {
+        Self::new(caller, Summary::of_request(payload), if payload.is_empty() { "session" } else { "unknown" })
+    }
+
+    pub(crate) fn escaped_key(&self) -> Option<String> {
+        self.key.as_ref().map(|key| key.escape_ascii().to_string())
+    }
+
+    /// The prefixes for which the request counts. A key without any counts for the empty one.
+    fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        self.key.iter().flat_map(|key| {
+            let mut levels = levels(key, 0).take(LEVELS_MAX);
+            [levels.next().unwrap_or_default()].into_iter().chain(levels)
+        })
+    }
+}

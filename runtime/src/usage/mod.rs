@@ -1,0 +1,80 @@
+//! Who uses this member: the data of `ios top` and `ios clients`. No code here has a clock or a socket.
+//!
+//! Each member makes its *part* of a [survey](crate::survey), and the member that was asked *merges* the parts. Parts
+//! and results are the messages of `usage.proto`, so members of different versions can read each other's.
+
+pub(crate) mod connections;
+mod meter;
+mod sketch;
+#[cfg(test)]
+mod tests;
+pub(crate) mod top;
+
+pub(crate) use meter::{Meter, Sample};
+
+use crate::survey::Parts;
+use iosdb_core::{
+    CallerRef,
+    rights::{Action, Right},
+};
+use iosdb_gateway::messages::iospb::MissingMember;
+use iosdb_store::{Keys, Watch};
+use prost::Message;
+
+/// Longer keys are shortened.
+const KEY_BYTES_MAX: usize = 128;
+
+/// The rights of the caller of a survey.
+pub(crate) struct Viewer<'a> {
+    user: Option<&'a str>,
+    may_monitor: bool,
+    may: &'a dyn Fn(Action<'_>) -> bool,
+}
+
+impl<'a> Viewer<'a> {
+    pub(crate) fn new(caller: CallerRef<'a>, may: &'a dyn Fn(Action<'_>) -> bool) -> Self {
+        let user = caller.user().filter(|_| may(Action::Use(Right::User)));
+        Self { user, may_monitor: may(Action::Use(Right::Monitor)), may }
+    }
+
+    fn sees(&self, client: CallerRef<'_>) -> bool {
+        self.may_monitor || self.user.is_some() && self.user == client.user()
+    }
+
+    fn reads(&self, keys: Keys<'_>) -> bool {
+        (self.may)(Action::Watch(&Watch::new(keys).to_bytes()))
+    }
+
+    fn reads_prefix(&self, prefix: &[u8]) -> bool {
+        self.reads(Keys::with_prefix(prefix, b"", &mut Vec::new()))
+    }
+}
+
+fn shortened(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(KEY_BYTES_MAX)]
+}
+
+fn or_empty(field: Option<impl ToString>) -> String {
+    field.map(|field| field.to_string()).unwrap_or_default()
+}
+
+/// Keeps the first `count` items in the order of `rank`, sorted.
+fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> R) {
+    if items.len() > count {
+        items.select_nth_unstable_by_key(count, &rank);
+        items.truncate(count);
+    }
+    items.sort_by_key(rank);
+}
+
+/// Passes each answer to `merge` with the name of its member, and returns the other members.
+fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
+    let mut missing = Vec::new();
+    for (member, part) in parts {
+        match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| "its answer is malformed")) {
+            Ok(part) => merge(member.to_string(), part),
+            Err(reason) => missing.push(MissingMember { name: member.to_string(), reason: reason.to_owned() }),
+        }
+    }
+    missing
+}

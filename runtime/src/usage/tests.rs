@@ -1,0 +1,81 @@
+//! From requests and responses to the rows of `ios top`.
+
+use super::*;
+use bytes::Bytes;
+use iosdb_core::{
+    Caller, ConnectionId, NodeId, Revision, Span, Time,
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+};
+use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
+use iosdb_store::{Operation, encode};
+
+fn at(ms: u64) -> Time {
+    Time::ZERO + Span::millis(ms)
+}
+
+/// A request from a connection of its own. After 2 ms it gets 10 bytes, unless it is refused.
+fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, refusal: Option<Refusal>) {
+    let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
+    let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
+    let (connection, request) = (ConnectionId(port.into()), ClientRequest::new(1, body).by(caller));
+    meter.count_request(connection, &request);
+    let response = match refusal {
+        Some(refusal) => ClientResponse::Refused { request: request.key(), refusal },
+        None => ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(&[0; 10]) },
+    };
+    meter.count_response(at(2), connection, &response, |_| None);
+}
+
+/// The result if each of `members` has this meter.
+fn top_of(meter: &mut Meter, now: Time, members: u8) -> TopResponse {
+    let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true));
+    TopResponse::decode(&top::merge((0..members).map(|id| (NodeId(id), Ok(part.clone()))).collect())[..]).unwrap()
+}
+
+#[test]
+fn connections_and_members_add_up_and_old_requests_are_forgotten() {
+    let meter = &mut Meter::new(at(0), 1);
+    let refusals = [None, Some(Refusal::OVERLOADED), Some(Refusal::NotLeader { leader: Some(NodeId(1)) })];
+    (1..).zip(refusals).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
+    let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 2);
+    let (received_bytes, mean_latency_us, max_latency_us) = (60 * 13, 2000, 2000);
+    let traffic = Traffic {
+        requests: 60,
+        writes: 0,
+        errors: 20,
+        received_bytes,
+        sent_bytes: 200,
+        mean_latency_us,
+        max_latency_us,
+    };
+    assert_eq!((clients.len(), clients[0].traffic, clients[0].members.join(" ")), (1, Some(traffic), "n0 n1".into()));
+    assert_eq!((prefixes.len(), &prefixes[0].prefix[..], prefixes[0].traffic), (1, &b"/a/b/"[..], Some(traffic)));
+    assert_eq!(top_of(meter, at(10_000), 2), TopResponse::default());
+    serve(meter, ("ada", 1), Operation::get(b"k"), None);
+    assert_eq!(top_of(meter, at(20_000), 2), TopResponse::default());
+}
+
+#[test]
+fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
+    let meter = &mut Meter::new(at(0), 1);
+    for number in 0..64_000 {
+        let (key, refusal) = (format!("jobs/{number}/state"), (number % 2 == 0).then_some(Refusal::OVERLOADED));
+        serve(meter, ("flood", 1), Operation::get(key.as_bytes()), refusal);
+    }
+    serve(meter, ("quiet", 2), Operation::get(b"k"), Some(Refusal::NotReady));
+    let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 1);
+    let [flood, quiet, jobs] = [clients[0].traffic, clients[1].traffic, prefixes[0].traffic].map(Option::unwrap);
+    assert_eq!((flood.requests, quiet.requests, quiet.errors), (640_000, 10, 10));
+    assert_eq!(prefixes[0].prefix, "jobs/");
+    assert!(flood.errors.abs_diff(320_000) < 32_000 && jobs.requests.abs_diff(640_000) < 64_000, "{flood:?} {jobs:?}");
+}
+
+#[test]
+fn a_range_is_blamed_for_a_slow_step() {
+    let meter = &mut Meter::new(at(0), 1);
+    for operation in [Operation::get(b"a"), Operation::count(Keys::From(b"b\n")), Operation::get(b"c")] {
+        serve(meter, ("ada", 1), operation, None);
+    }
+    assert_eq!(meter.take_heaviest().unwrap().escaped_key().unwrap(), r"b\n");
+    assert!(meter.take_heaviest().is_none());
+}

@@ -1,0 +1,111 @@
+//! The busiest clients and prefixes.
+
+use super::{
+    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first,
+    meter::{Counts, Totals},
+    or_empty,
+};
+use crate::survey::Parts;
+use bytes::Bytes;
+use iosdb_core::Span;
+use iosdb_gateway::messages::iospb::{TopClient, TopPrefix, TopResponse, Traffic};
+use iosdb_store::{Keys, levels};
+use prost::Message;
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The most clients in an answer, and the most prefixes.
+const ROWS_MAX: usize = 200;
+
+pub(crate) fn part(Totals { span, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
+    let clients = clients.iter().filter(|(recent, _)| viewer.sees(recent.caller.borrowed()));
+    let clients = clients.map(|(recent, counts)| client(recent, rates(counts, *span), viewer));
+    let prefixes = prefixes.iter().filter(|(prefix, _)| viewer.reads_prefix(prefix));
+    let prefixes = prefixes
+        .map(|(prefix, counts)| TopPrefix { prefix: prefix.clone().into(), traffic: Some(rates(counts, *span)) });
+    encode_busiest(TopResponse { clients: clients.collect(), prefixes: prefixes.collect(), missing: Vec::new() })
+}
+
+pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+    let (mut clients, mut prefixes) = (BTreeMap::new(), BTreeMap::<Bytes, Traffic>::new());
+    let missing = decode_parts(parts, |member, part: TopResponse| {
+        for client in part.clients {
+            let name = (client.user.clone(), client.address.clone(), client.program.clone());
+            let sum = clients.entry(name).or_insert_with(|| TopClient { traffic: None, ..client.clone() });
+            if rank(client.traffic) < rank(sum.traffic) {
+                (sum.operation, sum.key) = (client.operation, client.key);
+            }
+            add(sum.traffic.get_or_insert_default(), client.traffic.unwrap_or_default());
+            sum.members.push(member.clone());
+            sum.members.dedup();
+        }
+        for TopPrefix { prefix, traffic } in part.prefixes {
+            add(prefixes.entry(prefix).or_default(), traffic.unwrap_or_default());
+        }
+    });
+    // A prefix says nothing new if a longer one has all of its requests.
+    for (prefix, traffic) in prefixes.clone() {
+        for parent in levels(&prefix, 0).filter(|parent| parent.len() < prefix.len()) {
+            if prefixes.get(parent).is_some_and(|parent| parent.requests <= traffic.requests) {
+                prefixes.remove(parent);
+            }
+        }
+    }
+    let prefixes = prefixes.into_iter().map(|(prefix, traffic)| TopPrefix { prefix, traffic: Some(traffic) });
+    encode_busiest(TopResponse { clients: clients.into_values().collect(), prefixes: prefixes.collect(), missing })
+}
+
+fn encode_busiest(mut response: TopResponse) -> Vec<u8> {
+    keep_first(&mut response.clients, ROWS_MAX, |client| rank(client.traffic));
+    keep_first(&mut response.prefixes, ROWS_MAX, |prefix| rank(prefix.traffic));
+    response.encode_to_vec()
+}
+
+fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
+    Reverse(traffic.map(|traffic| (traffic.requests, traffic.sent_bytes)))
+}
+
+fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
+    let caller = recent.caller.borrowed();
+    // A shortened key may stand for any key with that prefix.
+    let is_readable =
+        |key: &&[u8]| if key.len() < KEY_BYTES_MAX { viewer.reads(Keys::One(key)) } else { viewer.reads_prefix(key) };
+    TopClient {
+        user: or_empty(caller.user()),
+        address: or_empty(caller.address().map(|address| address.ip())),
+        program: or_empty(caller.program()),
+        traffic: Some(traffic),
+        members: Vec::new(),
+        operation: recent.operation.to_owned(),
+        key: Bytes::copy_from_slice(recent.key.as_deref().filter(is_readable).unwrap_or_default()),
+    }
+}
+
+fn rates(counts: &Counts, span: Span) -> Traffic {
+    // Right after the start, a single request would look like a flood.
+    let span_ms = (span.0 / 1_000_000).max(1000);
+    let per_minute = |count: u64| count.saturating_mul(60_000) / span_ms;
+    Traffic {
+        requests: per_minute(counts.requests),
+        writes: per_minute(counts.writes),
+        errors: per_minute(counts.errors.min(counts.requests)),
+        received_bytes: per_minute(counts.received_bytes),
+        sent_bytes: per_minute(counts.sent_bytes),
+        mean_latency_us: counts.latency_sum_us / counts.responses.max(1),
+        max_latency_us: counts.latency_max_us,
+    }
+}
+
+/// Saturates, because the numbers come from peers.
+fn add(sum: &mut Traffic, other: Traffic) {
+    let latency_sum = |traffic: &Traffic| traffic.mean_latency_us.saturating_mul(traffic.requests);
+    let requests = sum.requests.saturating_add(other.requests);
+    *sum = Traffic {
+        requests,
+        writes: sum.writes.saturating_add(other.writes),
+        errors: sum.errors.saturating_add(other.errors),
+        received_bytes: sum.received_bytes.saturating_add(other.received_bytes),
+        sent_bytes: sum.sent_bytes.saturating_add(other.sent_bytes),
+        mean_latency_us: latency_sum(sum).saturating_add(latency_sum(&other)) / requests.max(1),
+        max_latency_us: sum.max_latency_us.max(other.max_latency_us),
+    };
+}
