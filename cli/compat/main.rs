@@ -30,3 +30,4 @@ mod security;
 mod system_calls;
 mod tls;
 mod tools;
+mod usage;

@@ -20,6 +20,7 @@ use crate::{
     output,
     quorum::Quorum,
     recover::arguments::Recover,
+    usage::UsageCommand,
     users::UsersCommand,
 };
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
@@ -179,6 +180,8 @@ pub enum Command {
     #[command(before_help = "Examples:\n  ios status\n  ios status -o wide\n  \
                              ios status --endpoints 10.0.0.1:7200    one member is enough")]
     Status,
+    #[command(flatten)]
+    Usage(UsageCommand),
     /// Check that every member is healthy and that the cluster commits writes
     ///
     /// The exit code is 0 if all is well, 8 if a member is unhealthy, and 6 if the cluster does not commit.
@@ -278,6 +281,7 @@ impl Command {
     pub fn accepts_read_mode(&self) -> bool {
         match self {
             Command::Kv(command) => command.reads(),
+            Command::Usage(command) => matches!(command, UsageCommand::Du { .. }),
             _ => matches!(self, Command::Repl | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
         }
     }

@@ -23,6 +23,7 @@ mod repl;
 mod kv_commands;
 mod claims;
 mod status;
+mod usage;
 mod health;
 mod doctor;
 mod security_checks;
@@ -97,6 +98,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),
+        Command::Usage(command) => usage::run(&global, &command),
         Command::Health { wait } => health::run(&global, wait),
         Command::Doctor { security: false } => doctor::run(&global),
         Command::Doctor { security: true } => security_checks::run(&global),

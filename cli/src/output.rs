@@ -63,7 +63,23 @@ pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
 
 /// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
 pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
-    let bytes = &*escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']);
+    write_stdout(&escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']))
+}
+
+/// The lines and columns of stdout, if it is a terminal. An unknown size counts as unlimited.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    Some([size.ws_row, size.ws_col].map(|count| if count == 0 { usize::MAX } else { count.into() }).into())
+}
+
+/// Replaces the content of the terminal, without flicker. Long lines are cut, because wrapped ones would scroll.
+pub fn redraw(text: &str) -> Result<(), CommandError> {
+    let width = terminal_size().map_or(usize::MAX, |(_, columns)| columns - 1);
+    let cut = |line: &str| String::from_iter(escaped(line.as_bytes(), &[]).chars().take(width)) + "\x1b[K\n";
+    write_stdout(format!("\x1b[H{}\x1b[J", String::from_iter(text.lines().map(cut))).as_bytes())
+}
+
+fn write_stdout(bytes: &[u8]) -> Result<(), CommandError> {
     if let Some(stdout) = nonblocking_output::stdout() {
         stdout.push(bytes);
         return Ok(());

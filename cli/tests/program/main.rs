@@ -22,6 +22,7 @@ mod automatic_replacement;
 mod deploy;
 mod dev;
 mod unwritable_disks;
+mod usage;
 mod users;
 mod doctor;
 mod addresses;

@@ -1,6 +1,7 @@
 //! Tests of users and roles against real members. The password of each user is `marker-NAME`.
 
 mod doors;
+mod usage;
 
 use crate::fixture::{
     Cluster, IOS, assert_success, backups, clean, code_and_text, eventually,

@@ -1,0 +1,22 @@
+//! The speed of the key tree and of the search. It is tested here, because only these tests have a timed tier.
+
+use crate::fixture::usage::{all_pages, filled};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+#[test]
+fn timed_a_million_keys_are_measured_and_searched_within_a_second() {
+    let cluster = filled(1_000_000, "deployment");
+    let search = json!({"text": BASE64_STANDARD.encode("-999999")});
+    for (path, request, expected) in [
+        ("/v3/ios/du", json!({}), json!({"pods/": 1_000_000})),
+        ("/v3/ios/search", search, json!({"pods/namespace-99/deployment-999999": 1})),
+    ] {
+        let started = Instant::now();
+        let ((rows, slowest), took) = (all_pages(&cluster, path, request), started.elapsed());
+        println!("{path}: {took:?}, slowest page {slowest:?}");
+        assert_eq!(rows, expected);
+        assert!(took < Duration::from_secs(1) && slowest < Duration::from_millis(100));
+    }
+}

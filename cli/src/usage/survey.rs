@@ -1,0 +1,93 @@
+//! Asks all members about a topic, through any one that answers.
+
+use crate::{
+    client_tls::{at, tls},
+    connection::endpoints,
+    exit::{CommandError, Exit},
+    options::Global,
+    output::notice,
+};
+use iosdb_client::driver::{DirectConnection, find_cluster};
+use iosdb_core::{
+    ClusterId, Span,
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, Topic},
+};
+use iosdb_gateway::messages::iospb::MissingMember;
+use prost::Message;
+use serde_json::{Value, json};
+use std::io;
+
+pub struct Surveyor {
+    cluster: ClusterId,
+    /// The given addresses, and those that members have reported. The first one is in use.
+    endpoints: Vec<String>,
+    /// Kept open, so that a live table logs in only once.
+    connection: Option<DirectConnection>,
+    timeout: Span,
+}
+
+impl Surveyor {
+    pub fn new(global: &Global) -> Result<Self, CommandError> {
+        let endpoints = endpoints(global)?;
+        let cluster = find_cluster(&endpoints, tls().as_ref(), global.timeout).map_err(no_member)?;
+        Ok(Self { cluster, endpoints, connection: None, timeout: global.timeout })
+    }
+
+    pub fn ask<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
+        let mut errors = Vec::new();
+        while errors.len() < self.endpoints.len() {
+            let why = match self.ask_first(topic) {
+                Ok(ClientResponse::Survey { payload, .. }) => {
+                    return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
+                }
+                Ok(ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
+                    return Err(CommandError::new(Exit::NotDone, format!("not done: {denial}")));
+                }
+                Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
+                Ok(_) => "it gave an unexpected answer".to_owned(),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    format!("{error}; it may run an older version")
+                }
+                Err(error) => error.to_string(),
+            };
+            errors.push(format!("{}: {why}", self.endpoints[0]));
+            self.connection = None;
+            self.endpoints.rotate_left(1);
+        }
+        Err(no_member(errors.join("; ")))
+    }
+
+    fn ask_first(&mut self, topic: Topic) -> io::Result<ClientResponse> {
+        let connection = self.connection.take().map_or_else(|| self.connect(), Ok)?;
+        let connection = self.connection.insert(connection);
+        connection.set_timeout(self.timeout);
+        Ok(connection.ask(&ClientRequest::new(0, Admin::Survey(topic)))?)
+    }
+
+    fn connect(&mut self) -> io::Result<DirectConnection> {
+        let mut connection = DirectConnection::to_member(self.cluster, &at(self.endpoints[0].as_str()), self.timeout)?;
+        if let ClientResponse::Members { members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
+            let new: Vec<_> = members.into_values().filter(|address| !self.endpoints.contains(address)).collect();
+            self.endpoints.splice(1..1, new);
+        }
+        Ok(connection)
+    }
+}
+
+fn no_member(why: impl std::fmt::Display) -> CommandError {
+    CommandError::new(Exit::Unreachable, format!("no member answers; {why}"))
+}
+
+pub fn describe_missing(MissingMember { name, reason }: &MissingMember) -> String {
+    format!("the clients of {name} are missing: {reason}; see `ios doctor`")
+}
+
+pub fn missing_to_json(missing: &[MissingMember]) -> Value {
+    missing.iter().map(|member| json!({"member": member.name, "reason": member.reason})).collect()
+}
+
+/// Prints a notice for each missing member, and returns the exit code.
+pub fn report_missing(missing: &[MissingMember]) -> Exit {
+    missing.iter().map(describe_missing).for_each(notice);
+    if missing.is_empty() { Exit::Ok } else { Exit::Unhealthy }
+}

@@ -1,0 +1,41 @@
+//! What each user sees of the others in `ios top`, `ios clients` and `ios du`.
+
+use super::{as_root, basic, command_of, protected};
+use crate::fixture::{code_and_text, connect, eventually, http::ask, usage::has_row};
+use serde_json::{Value, json};
+use std::io::Write;
+
+#[test]
+fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
+    let (cluster, _) = protected(2);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
+    as_root(&cluster, &["user", "grant", "eve", "ios:monitor"]);
+    let (mut watch, body) = (connect(cluster.etcd_address(1)), r#"{"create_request": {"key": "c2VjcmV0"}}"#);
+    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic("root"));
+    write!(watch, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let views = |command| {
+        let view = |user| command_of(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
+        let views = ["ada", "eve", "root"].map(|user| serde_json::from_slice::<Value>(&view(user)).unwrap());
+        let [ada, eve, _] = views.each_ref().map(Value::to_string);
+        assert!(!ada.contains("secret") && !ada.contains("vault"), "{ada}");
+        assert!(!eve.contains("secret") && !eve.contains("ada/"), "{eve}");
+        views
+    };
+    eventually("each user sees its share of the requests", || {
+        ask(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
+        ask(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
+        let [ada, eve, root] = views("top");
+        has_row(&ada["clients"], json!({"user": "ada", "key": "ada/k"}))
+            && has_row(&ada["prefixes"], json!({"prefix": "ada/"}))
+            && has_row(&eve["clients"], json!({"user": "root", "program": "vault"}))
+            && has_row(&root["prefixes"], json!({"prefix": "secret/"}))
+    });
+    eventually("each user sees its share of the connections", || {
+        let [ada, eve, root] = views("clients");
+        (ada["watch_count"] == 0 && has_row(&ada["connections"], json!({"user": "ada"})))
+            && has_row(&eve["connections"], json!({"user": "root", "program": "vault", "watches": 1}))
+            && has_row(&root["watches"], json!({"key": "secret"}))
+    });
+    let du = |prefix| code_and_text(&mut command_of(&cluster, "ada", &["du", prefix])).0;
+    assert_eq!(["ada/", "ada", ""].map(du), [0, 4, 4]);
+}
