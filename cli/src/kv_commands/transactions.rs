@@ -58,6 +58,7 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::Branch { succeeded, outcomes } => {
             json!({"held": succeeded, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
         }
+        OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => json!({}),
         OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
         OperationReply::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),
         OperationReply::Lease { lease, ttl, left, keys } => {

@@ -89,6 +89,11 @@ pub fn push_numbers<const N: usize>(out: &mut Vec<u8>, tag: u8, numbers: [u64; N
     push_words(out, numbers);
 }
 
+pub fn push_tagged<'a>(out: &mut Vec<u8>, tag: u8, item: &impl Codec<'a>) {
+    out.push(tag);
+    item.encode(out);
+}
+
 /// A part of a request or reply that encodes and decodes itself. Decoding borrows keys and values.
 pub trait Codec<'a>: Sized {
     fn encode(&self, out: &mut Vec<u8>);
@@ -104,6 +109,17 @@ impl<'a> Codec<'a> for &'a [u8] {
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
         from.bytes()
+    }
+}
+
+impl<'a, T: Codec<'a>> Codec<'a> for Option<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.is_some()));
+        self.iter().for_each(|item| item.encode(out));
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        if from.flag()? { T::decode(from).map(Some) } else { Some(None) }
     }
 }
 

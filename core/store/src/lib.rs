@@ -37,8 +37,10 @@ extern crate std;
 pub mod auth;
 #[cfg(feature = "files")]
 pub mod files;
+pub mod locks;
 pub mod recipes;
 pub mod text;
+pub mod undo;
 mod author;
 mod backup;
 mod changes;
@@ -58,7 +60,9 @@ pub use changes::{ChangePage, ChangeQuery, NEEDS_INSIGHT_LEVEL, StampedEvent};
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
-pub use reply::{BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, Reply};
+pub use reply::{
+    BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, Reply, ReplyError,
+};
 pub use request::{
     BadRequest, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
     Transaction, check, encode, is_refresh, split_rewrites,

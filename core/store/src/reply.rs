@@ -17,6 +17,8 @@
 //!          0b                                                  done, without a result
 //!          0c  byte*                                           the reply to a request about users
 //!          0d  page                                            changes of the history
+//!          18  page                                            steps of an undo
+//!          19  page                                            leases, or the keys of locks
 //!          20  page                                            sizes
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
@@ -25,8 +27,10 @@
 use super::{
     ChangePage,
     auth::{AuthError, AuthReply},
-    codec::{Codec, Cursor, List, push_bytes, push_words},
+    codec::{Codec, Cursor, List, push_bytes, push_tagged, push_words},
     limits::WorkLimits,
+    locks::LeasePage,
+    undo::PlanPage,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
@@ -128,6 +132,8 @@ pub enum OperationReply<'a> {
         more: bool,
     },
     Sizes(crate::SizePage<'a>),
+    LeasePage(LeasePage<'a>),
+    UndoPlan(PlanPage<'a>),
     /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
     Auth(AuthReply),
@@ -315,6 +321,14 @@ impl fmt::Display for DecodeReplyError {
 
 impl core::error::Error for DecodeReplyError {}
 
+/// The reason why a sequence of requests cannot go on after a reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReplyError {
+    Refused(ExecutionError),
+    /// The reply does not match its request.
+    Unexpected,
+}
+
 const OUTCOMES: u8 = 0;
 const REFUSED: u8 = 1;
 const BRIEF: u8 = 2;
@@ -332,6 +346,8 @@ const LEASES: u8 = 10;
 const DONE: u8 = 11;
 const AUTH: u8 = 12;
 const CHANGES: u8 = 13;
+const UNDO_PLAN: u8 = 24;
+const LEASE_PAGE: u8 = 25;
 const SIZES: u8 = 32;
 
 impl<'a> Reply<'a> {
@@ -350,6 +366,15 @@ impl<'a> Reply<'a> {
             _ => None,
         };
         reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
+    }
+
+    /// Decodes the reply to a read with one operation.
+    pub(crate) fn only_outcome(bytes: &'a [u8]) -> Result<OperationReply<'a>, ReplyError> {
+        match Reply::decode(bytes) {
+            Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
+            Ok(Reply::Refused(error)) => Err(ReplyError::Refused(error)),
+            _ => Err(ReplyError::Unexpected),
+        }
     }
 }
 
@@ -407,6 +432,8 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
             outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth_left.checked_sub(1)?)?,
         },
         GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+        UNDO_PLAN => OperationReply::UndoPlan(PlanPage::decode(from)?),
+        LEASE_PAGE => OperationReply::LeasePage(LeasePage::decode(from)?),
         REFRESHED => OperationReply::Refreshed(decode_list(from)?),
         LEASE => OperationReply::Lease {
             lease: LeaseId(from.u64()?),
@@ -533,8 +560,15 @@ impl<'a> Writer<'a> {
     }
 
     pub fn sizes(&mut self, page: crate::SizePage<'_>) {
-        self.out.push(SIZES);
-        page.encode(self.out);
+        push_tagged(self.out, SIZES, &page);
+    }
+
+    pub fn undo_plan(&mut self, page: PlanPage<'_>) {
+        push_tagged(self.out, UNDO_PLAN, &page);
+    }
+
+    pub fn lease_page(&mut self, page: LeasePage<'_>) {
+        push_tagged(self.out, LEASE_PAGE, &page);
     }
 
     pub fn granted(&mut self, lease: LeaseId, ttl: Span) {

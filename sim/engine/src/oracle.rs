@@ -82,6 +82,9 @@ oracles! {
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock",
+    /// An undo writes only the earlier state of the keys that it takes back, never overwrites a newer change, and
+    /// reports truly which keys it has written.
+    Undo = "undo",
     /// Every reply of the store, every refusal for its quota or an alarm, and the state of every member agree with a
     /// naive model that executes the same log.
     Model = "model",

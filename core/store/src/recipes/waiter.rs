@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
-    SortBy, Transaction, Watch, codec::encode_list,
+    SortBy, Transaction, Watch, codec::encode_list, locks::PERMITS_SEPARATOR,
 };
 use alloc::{
     format,
@@ -38,8 +38,6 @@ use iosdb_core::{
 pub const PERMITS_MAX: u32 = 1000;
 /// How many keys of the queue are read to find the oldest one, when participants disagree about the number of permits.
 const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
-/// Separates the lease id from the number of permits in the key of a semaphore.
-const PERMITS_SEPARATOR: &str = "-of-";
 
 /// The lock, election or semaphore that a claim takes part in.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -86,6 +86,12 @@ impl From<Keys<'_>> for KeyRange {
     }
 }
 
+impl<'a> From<&'a KeyRange> for Keys<'a> {
+    fn from(KeyRange { first, end }: &'a KeyRange) -> Self {
+        end.as_ref().map_or(Keys::From(first), |end| Keys::Between(first, end))
+    }
+}
+
 impl<'a> Codec<'a> for Keys<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         match *self {

@@ -21,6 +21,8 @@
 //!            11  list of bytes                               a request about users
 //!            12  query                                       read the history
 //!            13  time u64                                    find the revision of a time
+//!            18  query                                       plan an undo
+//!            19  query                                       describe leases, or the keys of locks
 //!            20  query                                       measure sizes
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
@@ -28,11 +30,13 @@
 //! Keys, values and lists are encoded as a length (u32) and that many bytes. Integers are little-endian. `flags` say
 //! which optional fields follow.
 
-use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags};
+use super::{Compare, Keys, Part, Put, PutLease, Range, Target, arguments::flags};
 use crate::{
     ChangeQuery,
     auth::AuthRequest,
-    codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words},
+    codec::{Codec, Cursor, List, push_bytes, push_numbers, push_tagged, push_words},
+    locks::LeaseQuery,
+    undo::PlanQuery,
 };
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, Span, UnixTime, message::Alarm};
@@ -93,6 +97,10 @@ pub enum Operation<'a> {
     },
     /// Measures the keys below a prefix, or their history. Only a read may do so: it never enters the log.
     Sizes(crate::SizeQuery<'a>),
+    /// Returns a page of leases with their owners.
+    DescribeLeases(LeaseQuery<'a>),
+    /// Returns a page of the writes that take changes back.
+    PlanUndo(PlanQuery<'a>),
     /// Discards the history before this revision. Older states can no longer be read or watched.
     Compact {
         revision: Revision,
@@ -156,7 +164,7 @@ impl<'a> Operation<'a> {
     /// Whether programs below [`iosdb_core::INSIGHT_LEVEL`] cannot decode the first operation of `request`.
     #[inline]
     pub(crate) fn needs_insight_level(request: &[u8]) -> bool {
-        matches!(request.first(), Some(&(CHANGES | REVISION_AT)))
+        matches!(request.first(), Some(&(CHANGES | REVISION_AT | PLAN_UNDO | DESCRIBE_LEASES)))
     }
 
     /// Whether the first operation of `request` is [`Operation::Sizes`].
@@ -174,9 +182,17 @@ impl<'a> Operation<'a> {
                 [then, otherwise].iter().any(|list| list.into_iter().flatten().any(|operation| operation.writes()))
             }
             Operation::Sizes(_) => false,
+            Operation::DescribeLeases(_) | Operation::PlanUndo(_) => false,
             Operation::Auth(request) => request.writes(),
             _ => true,
         }
+    }
+
+    /// Whether the operation has a condition on [`Target::Changed`]. Its lists must be valid.
+    pub(crate) fn compares_changes(self) -> bool {
+        let Operation::If { compares, then, otherwise } = self else { return false };
+        compares.items().any(|compare| matches!(compare.target, Target::Changed(_)))
+            || then.items().chain(otherwise.items()).any(Operation::compares_changes)
     }
 
     /// The operation's name, for error messages.
@@ -192,8 +208,9 @@ impl<'a> Operation<'a> {
             Operation::Refresh { .. } => "lease refresh",
             Operation::Revoke { .. } => "lease revocation",
             Operation::ShowLease { .. } => "lease query",
-            Operation::Leases { .. } => "lease list",
             Operation::Sizes(_) => "size query",
+            Operation::Leases { .. } | Operation::DescribeLeases(_) => "lease list",
+            Operation::PlanUndo(_) => "plan of an undo",
             Operation::Compact { .. } => "compaction",
             Operation::RaiseRevision { .. } => "raise of the revision",
             Operation::AllowRewrites => "permission to rewrite",
@@ -232,6 +249,7 @@ impl<'a> Operation<'a> {
             Operation::Sizes(_) => None,
             // The key of a sequential put is new, and is not known until the put is executed.
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
+            Operation::DescribeLeases(_) | Operation::PlanUndo(_) => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
             Compact { .. } | RaiseRevision { .. } | Alarm { .. } | Auth(_) => None,
             Operation::Changes(_) | Operation::RevisionAt { .. } => None,
@@ -259,6 +277,8 @@ impl<'a> Operation<'a> {
                 | Operation::Sizes(_)
                 | ShowLease { .. }
                 | Leases { .. }
+                | Operation::DescribeLeases(_)
+                | Operation::PlanUndo(_)
                 | Compact { .. }
                 | RaiseRevision { .. }
                 | Alarm { .. }
@@ -295,6 +315,8 @@ const ALLOW_LARGE: u8 = 16;
 const AUTH: u8 = 17;
 const CHANGES: u8 = 18;
 const REVISION_AT: u8 = 19;
+const PLAN_UNDO: u8 = 24;
+const DESCRIBE_LEASES: u8 = 25;
 const SIZES: u8 = 32;
 
 mod delete_flags {
@@ -306,14 +328,8 @@ mod delete_flags {
 impl<'a> Codec<'a> for Operation<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            Operation::Range(range) => {
-                out.push(RANGE);
-                range.encode(out);
-            }
-            Operation::Put(put) => {
-                out.push(PUT);
-                put.encode(out);
-            }
+            Operation::Range(range) => push_tagged(out, RANGE, &range),
+            Operation::Put(put) => push_tagged(out, PUT, &put),
             Operation::Delete { keys, limit, previous } => {
                 let is_limited = limit != u32::MAX;
                 let flags = flags([(delete_flags::LIMIT, is_limited), (delete_flags::PREVIOUS, previous)]);
@@ -351,10 +367,9 @@ impl<'a> Codec<'a> for Operation<'a> {
                 out.push(u8::from(keys));
             }
             Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
-            Operation::Sizes(query) => {
-                out.push(SIZES);
-                query.encode(out);
-            }
+            Operation::Sizes(query) => push_tagged(out, SIZES, &query),
+            Operation::DescribeLeases(query) => push_tagged(out, DESCRIBE_LEASES, &query),
+            Operation::PlanUndo(query) => push_tagged(out, PLAN_UNDO, &query),
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
             Operation::Changes(query) => {
@@ -402,6 +417,8 @@ impl<'a> Codec<'a> for Operation<'a> {
             SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },
             LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
             SIZES => Operation::Sizes(Codec::decode(from)?),
+            DESCRIBE_LEASES => Operation::DescribeLeases(LeaseQuery::decode(from)?),
+            PLAN_UNDO => Operation::PlanUndo(PlanQuery::decode(from)?),
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
             CHANGES => Operation::Changes(ChangeQuery::decode(from)?),

@@ -31,6 +31,8 @@ pub enum Target<'a> {
     Created(Revision),
     Modified(Revision),
     Lease(LeaseId),
+    /// Like `Modified`, but a single key that is absent has the revision of its deletion, until that is compacted.
+    Changed(Revision),
 }
 
 impl<'a> Compare<'a> {
@@ -63,6 +65,7 @@ impl<'a> Codec<'a> for Compare<'a> {
             Target::Created(revision) => push_numbers(out, 2, [revision.0]),
             Target::Modified(revision) => push_numbers(out, 3, [revision.0]),
             Target::Lease(lease) => push_numbers(out, 4, [lease.0]),
+            Target::Changed(revision) => push_numbers(out, 5, [revision.0]),
         }
     }
 
@@ -76,6 +79,7 @@ impl<'a> Codec<'a> for Compare<'a> {
             2 => Target::Created(Revision(from.u64()?)),
             3 => Target::Modified(Revision(from.u64()?)),
             4 => Target::Lease(LeaseId(from.u64()?)),
+            5 => Target::Changed(Revision(from.u64()?)),
             _ => return None,
         };
         Some(Compare { keys, relation, target })

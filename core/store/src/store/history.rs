@@ -391,6 +391,11 @@ impl History {
         self.first_excluded(view, latest).map(|(_, change)| change)
     }
 
+    /// The last change of a key that `view` includes, if it is retained.
+    pub fn last_in(&self, view: ReadView, latest: Position) -> Option<&Change> {
+        self.get(self.first_excluded(view, latest).map_or(Some(latest), |(position, _)| self.previous(position))?)
+    }
+
     fn first_excluded(&self, view: ReadView, latest: Position) -> Option<(Position, &Change)> {
         let later = |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
         let (mut position, mut change) = (latest, later(latest)?);

@@ -97,7 +97,16 @@ impl Leases {
 
     /// The first key of a lease that is not before `from`.
     pub fn first_key_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Key> {
-        self.leases.get(&lease)?.keys.range(Key::new(from)..).next()
+        self.keys_from(lease, from).next()
+    }
+
+    pub fn keys_from<'l>(&'l self, lease: LeaseId, from: &[u8]) -> impl Iterator<Item = &'l Key> + use<'l> {
+        self.leases.get(&lease).map(|lease| lease.keys.range(Key::new(from)..)).unwrap_or_default()
+    }
+
+    /// Like [`Leases::ids_from`], with the leases that have expired and are not removed yet.
+    pub fn all_ids_from(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
+        self.leases.range(lease..).map(|(id, _)| *id)
     }
 
     /// The number of keys of each lease that has expired by `log_time`, in order of expiry.

@@ -11,6 +11,7 @@ mod execute;
 mod history;
 mod key;
 mod leases;
+mod locks;
 mod quota;
 mod read;
 mod restore;
@@ -18,6 +19,7 @@ mod sizes;
 mod snapshot;
 mod stamps;
 mod table;
+mod undo;
 mod users;
 
 pub use leases::{TTL_MAX, TTL_MIN};
@@ -385,7 +387,10 @@ impl Service for Store {
         if access == Access::Write && !self.users.is_available() && Operation::auth_of(request).is_some() {
             return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
         }
-        if access == Access::Write && Operation::needs_insight_level(request) && !self.has_insight_level() {
+        if access == Access::Write
+            && !self.has_insight_level()
+            && (Operation::needs_insight_level(request) || List::new(request).items().any(Operation::compares_changes))
+        {
             return Err(RequestError::Invalid(NEEDS_INSIGHT_LEVEL.to_string()));
         }
         self.check_sizes(List::new(request))?;

@@ -67,6 +67,11 @@ impl Store {
                 self.read_sizes(query, writer);
                 Ok(())
             }
+            Operation::DescribeLeases(query) => {
+                self.describe_leases(query, writer);
+                Ok(())
+            }
+            Operation::PlanUndo(query) => self.plan_undo(query, writer),
             Operation::Leases { from } => {
                 writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())
@@ -104,6 +109,12 @@ impl Store {
             if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
             }
+        }
+        if is_empty
+            && let (Keys::One(key), Target::Changed(_)) = (compare.keys, compare.target)
+            && let Some(modified) = self.absent_since(key)
+        {
+            return Ok(meets_condition(compare, &Metadata { modified, ..Metadata::default() }, None));
         }
         Ok(!is_empty || meets_condition(compare, &Metadata::default(), None))
     }
@@ -303,7 +314,7 @@ fn meets_condition(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u
         },
         Target::Version(version) => metadata.version.cmp(&version),
         Target::Created(revision) => metadata.created.cmp(&revision),
-        Target::Modified(revision) => metadata.modified.cmp(&revision),
+        Target::Modified(revision) | Target::Changed(revision) => metadata.modified.cmp(&revision),
         // Clients of etcd may choose negative ids.
         Target::Lease(lease) => metadata.lease.0.cast_signed().cmp(&lease.0.cast_signed()),
     };

@@ -93,6 +93,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
             format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
         }
         OperationReply::Sizes(page) => format!("{page:?}"),
+        OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => format!("{outcome:?}"),
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
         OperationReply::Changes(page) => {
             let show = |it: StampedEvent<'_>| {

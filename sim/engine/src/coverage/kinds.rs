@@ -79,7 +79,7 @@ kinds! {
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
-        AllowRewrites AllowLarge Alarm Auth Changes RevisionAt
+        DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Auth Changes RevisionAt
     };
     // `RenewToken` is not a goal: a token is renewed only after minutes.
     AuthRequest<'_> {
@@ -92,7 +92,7 @@ kinds! {
     Measure<'_> { Keys History Children Matches };
     PutLease { To Keep };
     Relation { Equal NotEqual Less Greater };
-    Target<'_> { Value Version Created Modified Lease };
+    Target<'_> { Value Version Created Modified Lease Changed };
     AlarmKind { NoSpace Corrupt };
     StoreOption {
         RangeAtRevision RangeAtNegativeRevision RangeLimit RangeDescending RangeModifiedFilter RangeCreatedFilter
@@ -103,6 +103,7 @@ kinds! {
     };
     OperationReply<'_> {
         Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Done Auth Changes
+        LeasePage UndoPlan
     };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {

@@ -56,6 +56,10 @@ marks! {
     WindowFull = "window_full",
     /// A member defers executing a large batch until its pending messages and writes have been issued.
     ExecutesLater = "executes_later",
+    /// A key changes between the plan of an undo and its write.
+    UndoConflict = "undo_conflict",
+    /// An undo repeats a request of its writes, because the outcome is unknown or no member has accepted it.
+    UndoRepeated = "undo_repeated",
     /// A leader repairs damaged records on its own disk from its peers.
     LeaderRepaired = "leader_repaired",
     /// A batch replaces a different one that an earlier view had stored on the same disk.

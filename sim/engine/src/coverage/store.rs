@@ -96,6 +96,8 @@ impl Coverage {
             Operation::Increment { key: _, by: _ }
             | Operation::RevisionAt { time: _ }
             | Operation::Refresh { leases: _ }
+            | Operation::DescribeLeases(_)
+            | Operation::PlanUndo(_)
             | Operation::Revoke { lease: _ }
             | Operation::Compact { revision: _ }
             | Operation::RaiseRevision { revision: _ }

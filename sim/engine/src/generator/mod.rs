@@ -602,6 +602,7 @@ pub(super) mod tests {
         "claim=lease",
         "claim=contender",
         "random_clients=",
+        "undo=on",
         "alarms=on",
         "quota_bytes=",
         "close c",

@@ -337,6 +337,7 @@ record! { Workload {
     "tokens" => tokens;
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
+    "undo" => undo;
     "alarms" => alarms;
     "users" => users;
     "etcd_clients" => etcd.clients;

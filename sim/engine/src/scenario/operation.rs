@@ -184,6 +184,8 @@ pub struct Workload {
     pub bank_clients: u8,
     /// The number of clients that send random requests with every operation of the store.
     pub random_clients: u8,
+    /// Whether those clients also take changes back, and list locks.
+    pub undo: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     /// Whether the first client turns authentication on, and changes the rights of the others. Requires either a
@@ -263,6 +265,7 @@ impl Default for Workload {
             tokens: true,
             bank_clients: 0,
             random_clients: 0,
+            undo: false,
             alarms: false,
             users: false,
             etcd: EtcdWorkload::default(),

@@ -94,6 +94,8 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         | Operation::AllowRewrites => kind == AlarmKind::Corrupt,
         Operation::Range(_)
         | Operation::Sizes(_)
+        | Operation::PlanUndo(_)
+        | Operation::DescribeLeases(_)
         | Operation::ShowLease { .. }
         | Operation::Leases { .. }
         | Operation::Changes(_)

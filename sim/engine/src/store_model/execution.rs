@@ -104,6 +104,8 @@ impl<'a> Execution<'a> {
                 let ttls: Vec<Span> = leases.items().map(|lease| self.refresh(lease)).collect();
                 return Ok([vec![8], with_length(&encode_list(&ttls))].concat());
             }
+            Operation::PlanUndo(query) => return self.plan_undo(query),
+            Operation::DescribeLeases(query) => return Ok(self.describe_leases(query)),
             Operation::ShowLease { lease, keys } => return self.show_lease(lease, keys),
             Operation::Leases { from } => return Ok(self.list_leases(from)),
             Operation::Changes(query) => return self.model.change_page(self.before, query),
@@ -155,7 +157,7 @@ impl<'a> Execution<'a> {
         if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }
     }
 
-    fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+    pub fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
         // The first item of a read always fits.
         let bytes =
             if self.is_read() && self.reply_bytes == 0 { bytes.min(self.model.limits.reply_bytes) } else { bytes };
@@ -257,7 +259,7 @@ impl<'a> Execution<'a> {
     // ---- Leases.
 
     /// An expired lease counts as not found, even if no batch has removed it yet.
-    fn lease(&self, id: LeaseId) -> Result<Lease, ExecutionError> {
+    pub fn lease(&self, id: LeaseId) -> Result<Lease, ExecutionError> {
         self.state
             .leases
             .get(&id)

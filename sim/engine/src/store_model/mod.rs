@@ -12,6 +12,7 @@ mod stamps;
 mod sizes;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod users;
 
 pub use random_requests::{RandomRequests, is_random_key, random_key};

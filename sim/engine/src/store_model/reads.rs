@@ -23,11 +23,17 @@ impl Execution<'_> {
                     break;
                 }
             }
-            if !is_met.unwrap_or_else(|| meets(&compare, None, Metadata::default())) {
+            if !is_met.unwrap_or_else(|| meets(&compare, None, self.metadata_if_absent(&compare))) {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    fn metadata_if_absent(&self, compare: &Compare<'_>) -> Metadata {
+        let (Keys::One(key), Target::Changed(_)) = (compare.keys, compare.target) else { return Metadata::default() };
+        let deletion = self.model.retained(self.before).iter().rfind(|change| change.after.key == key);
+        deletion.map(|change| change.after.metadata).unwrap_or_default()
     }
 
     pub fn range(&mut self, range: Range<'_>) -> Outcome {
@@ -162,7 +168,7 @@ fn meets(compare: &Compare<'_>, value: Option<&[u8]>, metadata: Metadata) -> boo
         Target::Value(other) => value.map(|value| value.cmp(other)),
         Target::Version(other) => Some(metadata.version.cmp(&other)),
         Target::Created(other) => Some(metadata.created.cmp(&other)),
-        Target::Modified(other) => Some(metadata.modified.cmp(&other)),
+        Target::Modified(other) | Target::Changed(other) => Some(metadata.modified.cmp(&other)),
         Target::Lease(other) => Some(metadata.lease.0.cast_signed().cmp(&other.0.cast_signed())),
     };
     ordering.is_some_and(|ordering| match compare.relation {

@@ -65,11 +65,11 @@ impl StoreModel {
         Author::decode(&mut Cursor::new(&self.authors[index])).expect("the model has encoded it")
     }
 
-    fn stamp(&self, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
+    pub(super) fn stamp(&self, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
         Stamp { time, author: self.author(author) }
     }
 
-    fn retained(&self, state: &State) -> &[Change] {
+    pub(super) fn retained(&self, state: &State) -> &[Change] {
         self.changes_in(state.oldest, state.revision.next())
     }
 

@@ -225,6 +225,8 @@ impl Rights<'_> {
             }
             Operation::Refresh { leases } => leases.items().all(|lease| self.own(lease)),
             Operation::Sizes(query) => self.cover(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
+            Operation::PlanUndo(query) => self.cover(query.keys, Allow::Read),
+            Operation::DescribeLeases(query) => self.cover(query.locks.unwrap_or(Keys::ALL), Allow::Read),
             Operation::Revoke { lease } => self.own(lease),
             Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
             Operation::Changes(query) => self.cover(query.keys, Allow::Read),

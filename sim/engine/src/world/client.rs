@@ -55,6 +55,7 @@ pub struct SimClient {
     pub watches_begun: u64,
     pub recipes: Recipes,
     pub store_client: StoreClient,
+    pub undo: Option<super::undo::Undo>,
 }
 
 /// The state of a client's connection to one endpoint.

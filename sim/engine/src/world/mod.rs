@@ -93,6 +93,7 @@ mod subject;
 mod store_clients;
 mod trace;
 pub mod trace_event;
+mod undo;
 mod users;
 mod waiters;
 mod wall_clocks;

@@ -11,7 +11,7 @@
 //!   one of the states that it had during that step. The oracle `read` checks that this state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
-use super::{World, etcd::is_gateway};
+use super::{World, etcd::is_gateway, undo};
 use crate::{
     oracle::Oracle,
     store_model::{State, StoreModel},
@@ -24,7 +24,7 @@ use iosdb_core::{
     message::{Body, ClientResponse, Refusal, RequestKey},
     rights::Action,
 };
-use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply};
+use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, undo::Scope};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -35,6 +35,8 @@ pub struct ModelCheck {
     /// The state after each batch, in the order of the log. In runs with users, also the state before each request.
     states: Vec<(Index, State)>,
     pub writes: BTreeMap<WriteKey, Write>,
+    /// The scope of each request that an undo has sent.
+    pub undo_scopes: BTreeMap<Bytes, Scope>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
     /// The wall clock of each batch's leader.
@@ -69,7 +71,14 @@ impl Default for ModelCheck {
 impl ModelCheck {
     pub fn new(model: StoreModel) -> Self {
         let states = vec![(Index::ZERO, model.state().clone())];
-        Self { model, states, writes: BTreeMap::new(), reads: BTreeMap::new(), proposal_times: BTreeMap::new() }
+        Self {
+            model,
+            states,
+            writes: BTreeMap::new(),
+            undo_scopes: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            proposal_times: BTreeMap::new(),
+        }
     }
 
     /// Models a backup in which these requests have taken effect, and whose cluster continues after `index`.
@@ -203,7 +212,7 @@ impl World {
         let time_of_day = has_log_time.then(|| self.check_time_of_day(digest, timed)).transpose()?;
         let callers: Vec<_> =
             timed.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
-        let ModelCheck { model, states, writes, .. } = &mut self.model_check;
+        let ModelCheck { model, states, writes, undo_scopes, .. } = &mut self.model_check;
         if let Some(Origin::Started { index: start, first }) = origin
             && start == index
         {
@@ -235,9 +244,14 @@ impl World {
                 return Err(format!("executes request {sequence} of {session} for {author}, who never sent it"));
             }
             model.set_author(author);
+            let history = (model.state().oldest, model.state().revision);
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
             self.outcome.marks.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
+            if let Some(Err(text)) = undo_scopes.get(&write.request).map(|it| undo::check_writes(model, *it, history)) {
+                self.report_violation(Oracle::Undo, text);
+                return Ok(());
+            }
         }
         states.push((index, model.state().clone()));
         Ok(())

@@ -73,6 +73,11 @@ impl World {
         let about_users = if has_users { self.act_as_user(client_id, number) } else { None };
         let (request, read_mode) = if let Some(request) = about_users {
             (request.into(), Some(ReadMode::Leader))
+        } else if self.scenario.workload.undo
+            && self.sends_random_requests(client_id)
+            && let Some(request) = self.next_undo_request(client_id, number)
+        {
+            (request.into(), Some(ReadMode::Leader))
         } else if self.sends_random_requests(client_id) {
             let mut random = Random::new(self.choose, client_id, number as u32);
             // A read without a mode goes through the log.
@@ -153,7 +158,8 @@ impl World {
 
     /// Whether a client's output completes a bank request or a random request. If so, schedules the next request.
     pub(super) fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
-        let ClientOutput::Complete { operation: OperationId(FIRST_ID..), outcome } = output else { return false };
+        let ClientOutput::Complete { operation: OperationId(id @ FIRST_ID..), outcome } = output else { return false };
+        self.on_undo_outcome(client_id, id - FIRST_ID, outcome);
         if let Outcome::Done { reply, .. } = outcome
             && self.sends_random_requests(client_id)
             && let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply)

@@ -142,6 +142,8 @@ impl<'s> Check<'s> {
             }
             Operation::Refresh { leases } => leases.into_iter().all(|lease| lease.is_some_and(|it| self.uses(it))),
             Operation::Sizes(query) => self.reads(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
+            Operation::PlanUndo(query) => self.reads(query.keys),
+            Operation::DescribeLeases(query) => self.reads(query.locks.unwrap_or(Keys::ALL)),
             Operation::Revoke { lease } => self.uses(lease),
             Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
             Operation::Leases { from: _ } => self.reads(Keys::ALL),

@@ -5,6 +5,8 @@ use crate::{
     Relation, Reply, SizeQuery, SortBy, Store, Target, Watch,
     auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Subject},
     encode_list,
+    locks::LeaseQuery,
+    undo::{PlanQuery, Scope},
 };
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
@@ -260,7 +262,8 @@ impl Random {
         let order = Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.flip() };
         let part = self.pick(&[Part::Entries, Part::Keys, Part::Count]);
         let relation = self.pick(&[Relation::Equal, Relation::Greater]);
-        let target = self.pick(&[Target::Value(value), Target::Version(0), Target::Lease(lease)]);
+        let target =
+            self.pick(&[Target::Value(value), Target::Version(0), Target::Lease(lease), Target::Changed(Revision(3))]);
         let compares = encode_list(&[Compare { keys, relation, target }]);
         let kind = self.pick(&[0, 0, 1, 1, 2, 3, 4, 5, 5]);
         let [then, otherwise] = [(); 2].map(|()| {
@@ -291,8 +294,12 @@ impl Random {
         let measure = self.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"")]);
         let sizes =
             SizeQuery { prefix: self.pick(usual), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
+        let keys = self.keys(usual);
         let alone = self.pick(&[
             Operation::Sizes(sizes),
+            Operation::PlanUndo(PlanQuery { keys, scope: Scope::after(Revision(3), true) }),
+            Operation::DescribeLeases(LeaseQuery { locks: Some(keys), from: Default::default() }),
+            Operation::DescribeLeases(LeaseQuery { locks: None, from: Default::default() }),
             Operation::Grant { lease, ttl: Span::secs(100) },
             Operation::Refresh { leases: List::new(&ids) },
             Operation::Revoke { lease },

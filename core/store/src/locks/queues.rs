@@ -1,0 +1,135 @@
+//! Reads the keys of all locks, and sorts them into holders and waiters.
+
+use super::{LeaseCursor, LeaseQuery, LeaseRow, claim_of};
+use crate::{Author, Keys, List, Operation, OperationReply, ProgramName, Reply, ReplyError, encode_list};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use bytes::Bytes;
+use core::ops::Bound;
+use iosdb_core::{LeaseId, Revision, UnixTime};
+use serde::Deserialize;
+
+/// The encoded rows of one name, by token and key.
+type Rows = BTreeMap<(Revision, Bytes), Vec<u8>>;
+
+/// A driver sends [`LockListing::request`] as a read until there is none. Several pages may show different revisions.
+#[derive(Clone, Debug)]
+pub struct LockListing {
+    prefix: Vec<u8>,
+    next: Option<(LeaseId, Vec<u8>)>,
+    queues: BTreeMap<Bytes, Rows>,
+}
+
+/// A lock, an election or a semaphore.
+pub struct Queue<'a> {
+    pub name: &'a [u8],
+    pub kind: &'static str,
+    pub permits: u32,
+    /// So many of the first participants hold a permit.
+    pub holder_count: usize,
+    rows: &'a Rows,
+}
+
+pub struct Participant<'a> {
+    pub key: &'a [u8],
+    /// Empty if the value only describes the process.
+    pub value: &'a [u8],
+    pub lease: LeaseId,
+    pub token: Revision,
+    /// When it joined the queue, or last changed its value.
+    pub since: UnixTime,
+    /// Who has granted the lease.
+    pub owner: Author<'a>,
+    /// These three are what the participant says about itself.
+    pub host: Option<String>,
+    pub process: Option<u32>,
+    pub program: Option<String>,
+}
+
+/// The value that `ios lock` and `ios semaphore` write.
+#[derive(Deserialize)]
+struct Description {
+    host: String,
+    pid: u32,
+    program: String,
+}
+
+impl LockListing {
+    /// Lists the names that begin with `prefix`.
+    pub fn new(prefix: &[u8]) -> Self {
+        Self { prefix: prefix.to_vec(), next: Some(Default::default()), queues: BTreeMap::new() }
+    }
+
+    pub fn request(&self) -> Option<Bytes> {
+        let ((lease, key), mut end) = (self.next.as_ref()?, Vec::new());
+        let locks = Some(Keys::with_prefix(&self.prefix, b"", &mut end));
+        let query = LeaseQuery { locks, from: LeaseCursor { lease: *lease, key } };
+        Some(encode_list(&[Operation::DescribeLeases(query)]).into())
+    }
+
+    pub fn on_reply(&mut self, reply: &Bytes) -> Result<(), ReplyError> {
+        let OperationReply::LeasePage(page) = Reply::only_outcome(reply)? else { return Err(ReplyError::Unexpected) };
+        self.next = page.next.map(|next| (next.lease, next.key.to_vec()));
+        for row in page.rows.items() {
+            let pair = row.pair.ok_or(ReplyError::Unexpected)?;
+            let (name, _) = claim_of(pair.key, row.lease).ok_or(ReplyError::Unexpected)?;
+            // A prefix that is longer than the name may select only a part of the queue.
+            if name.starts_with(&self.prefix) || self.prefix.strip_suffix(b"/") == Some(name) {
+                let rows = self.queues.entry(reply.slice_ref(name)).or_default();
+                rows.insert((pair.metadata.created, reply.slice_ref(pair.key)), encode_list(&[row]));
+            }
+        }
+        Ok(())
+    }
+
+    /// The queues in the order of their names, from the name `from` on.
+    pub fn queues(&self, from: &[u8]) -> impl Iterator<Item = Queue<'_>> {
+        self.queues
+            .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
+            .map(|(name, rows)| self.queue(name, rows))
+    }
+
+    fn queue<'a>(&'a self, name: &'a [u8], rows: &'a Rows) -> Queue<'a> {
+        let permits_of = |it: &Participant<'_>| claim_of(it.key, it.lease).map_or(1, |(_, permits)| permits);
+        let first = Participant::of(rows.values().next().expect("a queue has a participant"));
+        let permits = permits_of(&first);
+        let kind = match permits {
+            1 if first.value.is_empty() || first.key == name => "lock",
+            1 => "election",
+            _ => "semaphore",
+        };
+        // A participant of `a` also waits for the keys of `a/b`.
+        let [start, end] = [b"/", b"0"].map(|byte| Bytes::from([name, byte].concat()));
+        let nested = self.queues.range(start..end).take_while(|_| first.key != name);
+        let mut others: Vec<Revision> = nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
+        others.sort_unstable();
+        let holds = |(ahead, it): &(usize, Participant<'_>)| {
+            let ahead = ahead + others.partition_point(|token| *token < it.token);
+            ahead < permits as usize && permits_of(it) == permits
+        };
+        let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(holds).count();
+        Queue { name, kind, permits, holder_count, rows }
+    }
+}
+
+impl<'a> Queue<'a> {
+    /// In the order of their turns.
+    pub fn participants(&self) -> impl ExactSizeIterator<Item = Participant<'a>> + use<'a> {
+        self.rows.values().map(|row| Participant::of(row))
+    }
+}
+
+impl<'a> Participant<'a> {
+    fn of(row: &'a [u8]) -> Self {
+        let row: LeaseRow<'_> = List::new(row).items().next().expect("the row was encoded here");
+        let (pair, owner) = (row.pair.expect("checked with the reply"), row.granted.author);
+        let (value, host, process, program) = match serde_json::from_slice(pair.value) {
+            Ok(Description { host, pid, program }) => (&b""[..], Some(host), Some(pid), Some(program)),
+            Err(_) => match owner.program().map(ProgramName::parse) {
+                Some(name) => (pair.value, name.host.map(String::from), name.process, Some(name.program.into())),
+                None => (pair.value, None, None, None),
+            },
+        };
+        let (key, token) = (pair.key, pair.metadata.created);
+        Self { key, value, lease: row.lease, token, since: row.written, owner, host, process, program }
+    }
+}

@@ -1,0 +1,87 @@
+//! Pages of an [undo](crate::undo) plan, read from the history.
+
+use super::{
+    Entry, Store,
+    history::{Position, ReadView},
+    key::Key,
+};
+use crate::{
+    Codec, ExecutionError, Keys, List,
+    reply::Writer,
+    undo::{Candidate, PlanPage, PlanQuery, Scope},
+};
+use alloc::vec::Vec;
+use core::ops::Bound;
+use iosdb_core::Revision;
+
+/// A key, its entry unless it is deleted, and the position of its latest change.
+type KnownKey<'s> = (&'s Key, Option<&'s Entry>, Position);
+
+impl Store {
+    pub(super) fn plan_undo(&self, query: PlanQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+        let PlanQuery { keys, mut scope } = query;
+        if scope.first < self.history.compacted() {
+            return Err(ExecutionError::Compacted(self.history.compacted()));
+        }
+        if scope.first > self.revision.next() || scope.last > self.revision {
+            return Err(ExecutionError::FutureRevision(self.revision));
+        }
+        if scope.last == Revision(0) {
+            scope.last = self.revision;
+        }
+        let (mut steps, mut next) = (Vec::new(), None);
+        let start = self.history.first_at(scope.first);
+        for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
+            let candidate = if latest >= start { self.candidate(known, scope) } else { None };
+            // A key that has the wanted value counts too, because comparing it takes time.
+            let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
+            if visited == self.work_limits.range_keys || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err()) {
+                next = Some(key.as_slice());
+                break;
+            }
+            let is_alive = |lease| self.leases.expiry(lease, self.log_time).is_some();
+            if let Some(step) = candidate.and_then(|it| it.step(scope.with_leases, is_alive)) {
+                step.encode(&mut steps);
+            }
+        }
+        writer.undo_plan(PlanPage { steps: List::new(&steps), next });
+        Ok(())
+    }
+
+    /// `None` if the scope has no change of the key.
+    fn candidate<'s>(&'s self, (key, current, latest): KnownKey<'s>, scope: Scope) -> Option<Candidate<'s>> {
+        let (history, key) = (&self.history, key.as_slice());
+        let changed = history.get(latest)?.revision;
+        let mut first = scope.first;
+        if scope.deletions_only {
+            let last_change = history.last_in(ReadView::at(scope.last), latest);
+            first = last_change.filter(|change| change.is_deletion && change.revision >= first)?.revision;
+        }
+        let first_change = history.first_after(ReadView::at(Revision(first.0.saturating_sub(1))), latest);
+        let before = first_change.filter(|change| change.revision <= scope.last)?.before.as_ref();
+        let [wanted, current] = [before, current].map(|entry| entry.map(|entry| entry.pair(key)));
+        Some(Candidate { key, wanted, current, changed, has_newer_change: changed > scope.last })
+    }
+
+    /// The keys that exist or whose deletion is retained, in order.
+    fn known_keys<'s>(&'s self, keys: Keys<'s>) -> impl Iterator<Item = KnownKey<'s>> {
+        let from = Key::new(keys.first());
+        let mut existing = self.entries.range(Bound::Included(&from)).peekable();
+        let mut deleted = self.history.deleted_keys(Bound::Included(&from)).peekable();
+        let merged = core::iter::from_fn(move || {
+            match existing.next_if(|(key, _)| deleted.peek().is_none_or(|(other, _)| key < other)) {
+                Some((key, entry)) => Some((key, Some(entry), entry.change)),
+                None => deleted.next().map(|(key, position)| (key, None, position)),
+            }
+        });
+        merged
+            .take_while(move |(key, ..)| keys.contains(key.as_slice()))
+            .filter(|(_, entry, latest)| entry.is_some() || *latest >= self.history.first())
+    }
+
+    /// The revision at which an absent key was deleted, if that is retained. Ignores the current request's changes.
+    pub(super) fn absent_since(&self, key: &[u8]) -> Option<Revision> {
+        let latest = self.history.deletion_of(&Key::new(key)).or_else(|| Some(self.entries.get(key)?.change))?;
+        Some(self.history.last_in(ReadView::at(self.revision), latest)?.revision)
+    }
+}

@@ -1,0 +1,154 @@
+//! Writes one page of a plan, in batches.
+//!
+//! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A condition
+//! also fails if an earlier attempt has written the key. So a read decides about the steps that are not known to be
+//! written: a key is in conflict only if it does not have the wanted state.
+
+use super::{Action, Content, Step};
+use crate::{
+    BriefReply, Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply,
+    ReplyError, Target, Transaction,
+};
+use alloc::{collections::VecDeque, vec, vec::Vec};
+use bytes::Bytes;
+use iosdb_core::{Revision, service::Access};
+
+const BATCH_STEPS_MAX: usize = 1000;
+/// The size of a batch's steps, unless it has only one. A request has each key twice, and every member accepts 512 KiB.
+/// Drivers join shorter pages, so that a small undo is atomic.
+pub const BATCH_BYTES_MAX: usize = 200 << 10;
+
+#[derive(Clone, Debug)]
+pub struct Applier {
+    /// Each encoded step, with its action as far as it is known.
+    steps: Vec<(Bytes, Action)>,
+    /// The positions of the steps that are still to be written.
+    unwritten: VecDeque<usize>,
+    /// The positions of the last batch's steps that a read must decide.
+    unverified: Vec<usize>,
+    batch_steps_max: usize,
+    revision: Option<Revision>,
+}
+
+impl Applier {
+    /// `page` must be a valid list of steps.
+    pub fn new(page: &Bytes) -> Self {
+        let (mut steps, mut rest) = (Vec::new(), page.clone());
+        while !rest.is_empty() {
+            let mut cursor = Cursor::new(&rest);
+            let action = Step::decode(&mut cursor).expect("the list is valid").action;
+            let length = rest.len() - cursor.rest().len();
+            steps.push((rest.split_to(length), action));
+        }
+        let unwritten = (0..steps.len()).filter(|position| steps[*position].1.writes()).collect();
+        Self { steps, unwritten, unverified: Vec::new(), batch_steps_max: BATCH_STEPS_MAX, revision: None }
+    }
+
+    /// All steps. Once there is no more request, their actions say what has happened.
+    pub fn steps(&self) -> impl Iterator<Item = Step<'_>> {
+        (0..self.steps.len()).map(|position| self.step(position))
+    }
+
+    /// The store's revision after the last batch.
+    pub fn revision(&self) -> Option<Revision> {
+        self.revision
+    }
+
+    /// The next request, or `None` if the page is done. A read must be linearizable.
+    pub fn request(&self) -> Option<(Access, Bytes)> {
+        let mut request = Vec::new();
+        for position in &self.unverified {
+            verification(self.step(*position)).operation().encode(&mut request);
+        }
+        if !request.is_empty() {
+            return Some((Access::Read, request.into()));
+        }
+        for position in self.unwritten.iter().take(self.batch_len()) {
+            write(self.step(*position)).operation().encode(&mut request);
+        }
+        (!request.is_empty()).then(|| (Access::Write, request.into()))
+    }
+
+    pub fn on_reply(&mut self, revision: Revision, reply: &[u8]) -> Result<(), ReplyError> {
+        let is_write = self.unverified.is_empty();
+        let count = if is_write { self.batch_len() } else { self.unverified.len() };
+        let succeeded: Vec<bool> = match Reply::decode(reply) {
+            Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => {
+                outcomes.iter().map(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).collect()
+            }
+            Ok(Reply::Brief(BriefReply::Done { succeeded })) if is_write => vec![succeeded; count],
+            // The next attempt gets the reason.
+            Ok(Reply::Brief(BriefReply::Refused)) => return Ok(()),
+            Ok(Reply::Refused(error)) => return self.on_refusal(error),
+            _ => return Err(ReplyError::Unexpected),
+        };
+        let failed = |(position, succeeded): (usize, bool)| (!succeeded).then_some(position);
+        if is_write {
+            self.revision = Some(revision);
+            self.unverified = self.unwritten.drain(..count).zip(succeeded).filter_map(failed).collect();
+        } else {
+            for position in self.unverified.drain(..).zip(succeeded).filter_map(failed) {
+                self.steps[position].1 = Action::Conflict;
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this if a member refuses the request for its size. One key that cannot be written must not block the rest.
+    pub fn on_too_large(&mut self) {
+        let count = if self.unverified.is_empty() { self.batch_len() } else { self.unverified.len() };
+        self.unverified.drain(..).rev().for_each(|position| self.unwritten.push_front(position));
+        if count > 1 {
+            self.batch_steps_max = count / 2;
+        } else if let Some(position) = self.unwritten.pop_front() {
+            self.steps[position].1 = Action::TooLarge;
+            self.batch_steps_max = BATCH_STEPS_MAX;
+        }
+    }
+
+    fn on_refusal(&mut self, error: ExecutionError) -> Result<(), ReplyError> {
+        match error {
+            ExecutionError::TooLarge => self.on_too_large(),
+            ExecutionError::LeaseNotFound(lease) => {
+                let has_lease = |position: &usize| self.step(*position).wanted.is_some_and(|it| it.lease == lease);
+                let ended: VecDeque<usize>;
+                (ended, self.unwritten) = self.unwritten.iter().copied().partition(has_lease);
+                ended.into_iter().for_each(|position| self.steps[position].1 = Action::LeaseEnded);
+            }
+            error => return Err(ReplyError::Refused(error)),
+        }
+        Ok(())
+    }
+
+    fn step(&self, position: usize) -> Step<'_> {
+        let (encoded, action) = &self.steps[position];
+        Step { action: *action, ..List::new(encoded).items().next().expect("it was decoded before") }
+    }
+
+    fn batch_len(&self) -> usize {
+        let mut bytes = 0;
+        let fits = |position: &&usize| {
+            let is_first = bytes == 0;
+            bytes += self.steps[**position].0.len();
+            is_first || bytes <= BATCH_BYTES_MAX
+        };
+        self.unwritten.iter().take(self.batch_steps_max).take_while(fits).count()
+    }
+}
+
+fn write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> Transaction {
+    let (relation, target) = match replaced {
+        Some(_) => (Relation::Equal, Target::Modified(changed)),
+        // Absence is not enough: the key may have been created and deleted again.
+        None => (Relation::Less, Target::Changed(changed.next())),
+    };
+    let operation = wanted.map_or(Operation::delete(key), |it| Operation::put_with_lease(key, it.value, it.lease));
+    Transaction::default().when(Compare { keys: Keys::One(key), relation, target }).then(operation)
+}
+
+/// A transaction that succeeds if the key has the wanted state.
+fn verification(Step { key, wanted, .. }: Step<'_>) -> Transaction {
+    let Some(Content { value, lease }) = wanted else { return Transaction::default().when(Compare::absent(key)) };
+    let has_value = Compare::value(key, value);
+    Transaction::default().when(has_value).when(Compare { target: Target::Lease(lease), ..has_value })
+}

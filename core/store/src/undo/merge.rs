@@ -1,0 +1,104 @@
+//! Computes a plan whose wanted state is in another store, such as an archive. One page of each side is in memory.
+
+use super::Candidate;
+use crate::{
+    Codec, ExecutionError, Found, Keys, List, Operation, OperationReply, Pair, Range, Reply, ReplyError, encode_list,
+};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision, service::KeyRange};
+
+/// The store that must answer a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    Source,
+    Cluster,
+}
+
+#[derive(Clone, Debug)]
+pub struct Merge {
+    /// The revision of the source; `Revision(0)` is its current one.
+    at: Revision,
+    with_leases: bool,
+    /// The keys that are still to be read from the source.
+    unread: Option<KeyRange>,
+    /// The source's last page, as a list of pairs.
+    wanted: Bytes,
+    /// The part of that page's interval that is still to be read from the cluster.
+    uncompared: Option<KeyRange>,
+    /// Leases of that page.
+    unchecked_leases: BTreeSet<LeaseId>,
+    ended_leases: BTreeSet<LeaseId>,
+}
+
+impl Merge {
+    pub fn new(keys: Keys<'_>, at: Revision, with_leases: bool) -> Self {
+        let (wanted, uncompared, unchecked_leases, ended_leases) = Default::default();
+        Self { at, with_leases, unread: Some(keys.into()), wanted, uncompared, unchecked_leases, ended_leases }
+    }
+
+    /// The next read, or `None` if the plan is complete.
+    pub fn request(&self) -> Option<(Side, Bytes)> {
+        let (side, operation) = if let Some(&lease) = self.unchecked_leases.first() {
+            (Side::Cluster, Operation::ShowLease { lease, keys: false })
+        } else if let Some(keys) = &self.uncompared {
+            (Side::Cluster, Operation::Range(Range::new(keys.into())))
+        } else {
+            (Side::Source, Operation::Range(Range { at: self.at, ..Range::new(self.unread.as_ref()?.into()) }))
+        };
+        Some((side, encode_list(&[operation]).into()))
+    }
+
+    /// Returns a list of [`Step`](super::Step)s.
+    pub fn on_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<Bytes, ReplyError> {
+        match (self.unchecked_leases.pop_first(), Reply::only_outcome(reply)) {
+            (Some(_), Ok(OperationReply::Lease { .. })) => {}
+            (Some(lease), Err(ReplyError::Refused(ExecutionError::LeaseNotFound(_)))) => {
+                self.ended_leases.insert(lease);
+            }
+            (None, Ok(OperationReply::Found(found))) => match take_covered(&mut self.uncompared, &found) {
+                Some(covered) => return Ok(self.compare((&covered).into(), &found, revision)),
+                None => self.begin_page(reply, &found),
+            },
+            (_, other) => return Err(other.err().unwrap_or(ReplyError::Unexpected)),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn begin_page(&mut self, reply: &Bytes, found: &Found<'_>) {
+        self.uncompared = take_covered(&mut self.unread, found);
+        self.wanted = reply.slice_ref(found.pairs.bytes());
+        let leases = found.pairs.items().map(|pair| pair.metadata.lease);
+        self.unchecked_leases = leases.filter(|lease| self.with_leases && *lease != LeaseId::NONE).collect();
+        self.ended_leases.clear();
+    }
+
+    fn compare(&self, covered: Keys<'_>, current: &Found<'_>, revision: Revision) -> Bytes {
+        let wanted = List::<Pair<'_>>::new(&self.wanted).items().filter(|pair| covered.contains(pair.key));
+        let mut sides: BTreeMap<_, _> = wanted.map(|pair| (pair.key, (Some(pair), None))).collect();
+        for pair in current.pairs.items() {
+            sides.entry(pair.key).or_default().1 = Some(pair);
+        }
+        let mut steps = Vec::new();
+        for (key, (wanted, current)) in sides {
+            let changed = current.map_or(revision, |pair| pair.metadata.modified);
+            let candidate = Candidate { key, wanted, current, changed, has_newer_change: false };
+            if let Some(step) = candidate.step(self.with_leases, |lease| !self.ended_leases.contains(&lease)) {
+                step.encode(&mut steps);
+            }
+        }
+        steps.into()
+    }
+}
+
+/// Splits off the keys that a page of a read of `keys` has covered.
+fn take_covered(keys: &mut Option<KeyRange>, page: &Found<'_>) -> Option<KeyRange> {
+    let mut covered = keys.take()?;
+    if page.more {
+        *keys = Some(KeyRange { first: page.next.to_vec(), end: covered.end.replace(page.next.to_vec()) });
+    }
+    Some(covered)
+}

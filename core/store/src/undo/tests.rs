@@ -1,0 +1,176 @@
+//! Plans and writes against a store whose pages have three keys. The simulator adds faults.
+
+use super::{Applier, Merge, Planner, Scope, Side, Step};
+use crate::{ExecutionError, Keys, Limits, List, Operation, ReplyError, Store, WorkLimits, encode_list, text};
+use alloc::{format, string::String, vec::Vec};
+use bytes::Bytes;
+use iosdb_core::{
+    Index, LeaseId, Revision, Span, Time, UnixTime,
+    service::{Access, ApplyContext, RequestError, Service},
+};
+
+#[derive(Clone)]
+struct Cluster(Store);
+
+impl Cluster {
+    /// The first line gets revision 2. The leases 7 and 8 exist.
+    fn after(lines: &[&str]) -> Self {
+        let limits = Limits { value_bytes_max: 10, ..Limits::default() };
+        let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
+        cluster.0.set_time_of_day(UnixTime(1));
+        for lease in [7, 8].map(LeaseId) {
+            cluster.ask(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Span::secs(9) }]));
+        }
+        cluster.run(lines);
+        cluster
+    }
+
+    fn ask(&mut self, access: Access, request: &[u8]) -> Bytes {
+        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let mut reply = Vec::new();
+        match access {
+            Access::Read => self.0.query(request, &mut reply),
+            Access::Write => self.0.apply(&at, request, &mut reply),
+        }
+        reply.into()
+    }
+
+    fn run(&mut self, lines: &[&str]) {
+        lines.iter().for_each(|line| _ = self.ask(Access::Write, &text::parse_line(line).unwrap().1));
+    }
+
+    fn compact(&mut self) {
+        self.ask(Access::Write, &encode_list(&[Operation::Compact { revision: self.0.revision() }]));
+    }
+
+    fn plan(&mut self, scope: Scope) -> Result<Bytes, ReplyError> {
+        let (mut planner, mut steps) = (Planner::new(Keys::ALL, scope), Vec::new());
+        while let Some(request) = planner.request() {
+            let reply = self.ask(Access::Read, &request);
+            steps.extend(planner.on_reply(self.0.revision(), &reply)?);
+        }
+        Ok(steps.into())
+    }
+
+    fn finish(&mut self, mut applier: Applier) -> String {
+        while let Some((access, request)) = applier.request() {
+            if let Err(RequestError::TooLarge { .. }) = self.0.check(access, &request) {
+                applier.on_too_large();
+            } else {
+                let reply = self.ask(access, &request);
+                applier.on_reply(self.0.revision(), &reply).unwrap();
+            }
+        }
+        show(applier.steps())
+    }
+
+    fn undo(&mut self, scope: Scope) -> String {
+        let plan = self.plan(scope).unwrap();
+        self.finish(Applier::new(&plan))
+    }
+
+    fn state(&self) -> String {
+        let pairs = self.0.iter().map(|pair| format!("{}={}", pair.key.escape_ascii(), pair.value.escape_ascii()));
+        pairs.collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn revisions(first: u64, last: u64) -> Scope {
+    Scope { first: Revision(first), last: Revision(last), deletions_only: false, with_leases: false }
+}
+
+fn show<'a>(steps: impl Iterator<Item = Step<'a>>) -> String {
+    steps.map(|step| format!("{} {}", step.action.name(), step.key.escape_ascii())).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn undo_takes_back_one_revision_and_leaves_newer_changes() {
+    let mistake = "put a 2; delete b; put c 2; put d 2; delete e";
+    let mut cluster =
+        Cluster::after(&["put a 1; put b 1; put d 1; put e 1", mistake, "put d 3; put e 3; put f 3", "delete e"]);
+    assert_eq!(cluster.undo(revisions(3, 3)), "restore a, restore b, delete c, conflict d, conflict e");
+    assert_eq!((&*cluster.state(), cluster.0.revision()), ("a=1 b=1 d=3 f=3", Revision(6)));
+    assert_eq!(cluster.undo(revisions(3, 3)), "conflict d, conflict e");
+    assert_eq!(cluster.undo(revisions(3, 0)), "restore d, restore e, delete f");
+    assert_eq!(cluster.state(), "a=1 b=1 d=1 e=1");
+}
+
+#[test]
+fn changes_after_the_plan_are_conflicts_and_a_compaction_does_no_harm() {
+    let mut cluster = Cluster::after(&["put a 1; put b 1; put c 1; put d 1", "put a 2; delete b; delete c; delete d"]);
+    let plan = cluster.plan(revisions(3, 3)).unwrap();
+    cluster.run(&["delete a; put b 3; put c 3", "delete c"]);
+    cluster.compact();
+    assert_eq!(cluster.finish(Applier::new(&plan)), "conflict a, conflict b, conflict c, restore d");
+    assert_eq!(cluster.state(), "b=3 d=1");
+    assert_eq!(cluster.plan(revisions(4, 4)), Err(ReplyError::Refused(ExecutionError::Compacted(Revision(5)))));
+    assert_eq!(cluster.plan(revisions(7, 7)), Err(ReplyError::Refused(ExecutionError::FutureRevision(Revision(6)))));
+}
+
+#[test]
+fn own_writes_are_no_conflicts_after_a_lost_or_brief_reply() {
+    for is_brief in [false, true] {
+        let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
+        let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
+        cluster.run(&["put b 3"]);
+        let (reply, mut brief) = (cluster.ask(Access::Write, &applier.request().unwrap().1), Vec::new());
+        if is_brief {
+            cluster.0.write_brief_reply(&reply, &mut brief);
+            applier.on_reply(Revision(5), &brief).unwrap();
+        }
+        assert_eq!(cluster.finish(applier), "restore a, conflict b, delete c");
+        assert_eq!(cluster.0.revision(), Revision(5));
+    }
+}
+
+#[test]
+fn deletions_come_back_with_the_last_value_and_other_writes_stay() {
+    let mut cluster =
+        Cluster::after(&["put a 1; put b 1", "delete a", "put b 2; put c 2; put d 2", "delete b; delete c"]);
+    assert_eq!(cluster.undo(Scope { deletions_only: true, ..revisions(3, 5) }), "restore a, restore b, restore c");
+    assert_eq!(cluster.state(), "a=1 b=2 c=2 d=2");
+}
+
+#[test]
+fn leased_keys_need_the_option_and_locks_are_never_written() {
+    let mut cluster = Cluster::after(&[
+        "put a 1 --lease 7; put b 1 --lease 8; put l/7 1 --lease 7",
+        "delete a; delete b; put c 2 --lease 7; delete l/7; put m/7-of-2 2 --lease 7",
+    ]);
+    assert_eq!(cluster.undo(revisions(3, 3)), "leased a, leased b, leased c, lock l/7, lock m/7-of-2");
+    let plan = cluster.plan(Scope { with_leases: true, ..revisions(3, 3) }).unwrap();
+    cluster.run(&["lease revoke 8"]);
+    assert_eq!(cluster.finish(Applier::new(&plan)), "restore a, lease-ended b, delete c, lock l/7, lock m/7-of-2");
+    assert_eq!(cluster.0.get(b"a").unwrap().1.lease, LeaseId(7));
+}
+
+#[test]
+fn a_value_above_the_limit_does_not_block_other_keys() {
+    let mut cluster = Cluster::after(&["put k1 1; put k2 more-than-ten-bytes; put k3 1", "delete --prefix k"]);
+    assert_eq!(cluster.undo(revisions(3, 3)), "restore k1, too-large k2, restore k3");
+}
+
+#[test]
+fn a_merge_with_another_store_gives_the_same_plan_as_the_history() {
+    let mut source =
+        Cluster::after(&["put b 1; put c 1; put d 1 --lease 7; put m 1; put n 1 --lease 8; put o 1; put p 1"]);
+    let mut cluster = source.clone();
+    cluster.run(&["put a 2; put c 2; delete d; put e 2; put f 2; put g 2; delete m; put z 2", "lease revoke 8"]);
+    let expected = cluster.plan(Scope { with_leases: true, ..revisions(3, 0) }).unwrap();
+    let (mut merge, mut steps) = (Merge::new(Keys::ALL, Revision(2), true), Vec::new());
+    while let Some((side, request)) = merge.request() {
+        let store = if side == Side::Source { &mut source } else { &mut cluster };
+        let reply = store.ask(Access::Read, &request);
+        steps.extend(merge.on_reply(store.0.revision(), &reply).unwrap());
+    }
+    assert_eq!(show(List::new(&steps).items()), show(List::new(&expected).items()));
+    cluster.finish(Applier::new(&steps.into()));
+    assert_eq!(cluster.state(), "b=1 c=1 d=1 m=1 o=1 p=1");
+}
+
+#[test]
+fn the_condition_for_an_absent_key_stays_out_of_a_log_that_older_programs_read() {
+    let mut cluster = Cluster::after(&["put a 1", "delete a"]);
+    let (access, request) = Applier::new(&cluster.plan(revisions(3, 3)).unwrap()).request().unwrap();
+    assert_eq!(Store::default().check(access, &request), Err(RequestError::Invalid(crate::NEEDS_INSIGHT_LEVEL.into())));
+}

@@ -1,0 +1,90 @@
+//! The plan of an undo, from the copies of two revisions, and the list of leases and locks, from a search of all keys.
+
+use super::{
+    Entry,
+    execution::{Execution, Outcome},
+};
+use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_store::{
+    Codec, ExecutionError, Keys, List, Pair, encode_list,
+    locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, claim_of},
+    undo::{Action, Content, PlanPage, PlanQuery, REPLACED_BYTES_MAX, Scope, Step},
+};
+use std::{collections::BTreeSet, rc::Rc};
+
+fn content(entry: &Rc<Entry>) -> Content<'_> {
+    Content { value: &entry.value, lease: entry.metadata.lease }
+}
+
+fn start(bytes: &[u8], length: usize) -> &[u8] {
+    bytes.get(..length).unwrap_or(bytes)
+}
+
+impl Execution<'_> {
+    pub fn plan_undo(&mut self, PlanQuery { keys, scope }: PlanQuery<'_>) -> Outcome {
+        let (model, state, Scope { first, last, deletions_only, with_leases }) = (self.model, self.before, scope);
+        let last = if last == Revision(0) { state.revision } else { last };
+        if first < state.oldest {
+            return Err(ExecutionError::Compacted(state.oldest));
+        }
+        if first > state.revision.next() || last > state.revision {
+            return Err(ExecutionError::FutureRevision(state.revision));
+        }
+        let known = state.entries.0.iter().chain(model.retained(state).iter().map(|change| &change.after));
+        let known: BTreeSet<&[u8]> = known.map(|entry| &entry.key[..]).filter(|key| keys.contains(key)).collect();
+        let (mut steps, mut next) = (Vec::new(), known.iter().copied().nth(model.limits.range_keys));
+        for key in known.into_iter().take(model.limits.range_keys) {
+            let last_until = |end: Revision| model.changes_in(first, end.next()).iter().rfind(|it| it.after.key == key);
+            let Some(undone) = last_until(last).filter(|change| change.deleted || !deletions_only) else { continue };
+            let earlier = Revision(if deletions_only { undone.revision } else { first }.0.saturating_sub(1));
+            let [wanted, current] = [model.copy_at(earlier).1, &state.entries].map(|it| it.get(key).map(content));
+            if self.spend_reply_bytes(key.len() + wanted.map_or(0, |it| it.value.len())).is_err() {
+                next = Some(key);
+                break;
+            }
+            let changed = last_until(state.revision).unwrap_or(undone).revision;
+            let leases = [wanted, current].map(|it| it.map(|it| it.lease).filter(|lease| *lease != LeaseId::NONE));
+            let action = match leases {
+                _ if wanted == current => continue,
+                _ if leases.iter().flatten().any(|lease| claim_of(key, *lease).is_some()) => Action::Lock,
+                _ if changed > last => Action::Conflict,
+                [Some(lease), _] if self.lease(lease).is_err() => Action::LeaseEnded,
+                [Some(_), _] | [_, Some(_)] if !with_leases => Action::Leased,
+                _ => wanted.map_or(Action::Delete, |_| Action::Restore),
+            };
+            let replaced = current.map(|it| start(it.value, REPLACED_BYTES_MAX));
+            Step { key, action, wanted, replaced, changed }.encode(&mut steps);
+        }
+        Ok([vec![24], encode_list(&[PlanPage { steps: List::new(&steps), next }])].concat())
+    }
+
+    pub fn describe_leases(&mut self, LeaseQuery { locks, from }: LeaseQuery<'_>) -> Vec<u8> {
+        let (model, state, mut visits) = (self.model, self.before, Vec::new());
+        for (&lease, details) in state.leases.range(from.lease..) {
+            let is_selected = |key| (lease, key) >= (from.lease, from.key) && locks.unwrap_or(Keys::ALL).contains(key);
+            let selected = state.entries.attached_to(lease).filter(|entry| is_selected(&entry.key[..]));
+            let mut pairs: Vec<_> = selected.map(|entry| Some(entry.pair())).collect();
+            pairs.resize(if locks.is_some() { pairs.len().max(1) } else { 1 }, None);
+            visits.extend(pairs.into_iter().map(|pair| LeaseRow {
+                lease,
+                ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
+                left: self.lease(lease).map_or(Span::ZERO, |it| it.end.since(state.log_time)),
+                key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
+                granted: model.stamp(details.stamp),
+                pair: pair.map(|it| Pair { value: start(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
+                written: pair.map(|it| model.stamps[&it.metadata.modified]).unwrap_or_default().time,
+            }));
+        }
+        let (mut rows, mut next) = (Vec::new(), None);
+        for (visited, row) in visits.into_iter().enumerate() {
+            let (lease, key) = (row.lease, row.pair.map(|pair| pair.key).unwrap_or_default());
+            let encoded = if locks.is_none() || claim_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
+            if visited == model.limits.range_keys || self.spend_reply_bytes(encoded.len()).is_err() {
+                next = Some(LeaseCursor { lease, key });
+                break;
+            }
+            rows.extend(encoded);
+        }
+        [vec![25], encode_list(&[LeasePage { rows: List::new(&rows), next }])].concat()
+    }
+}

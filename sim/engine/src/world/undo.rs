@@ -1,0 +1,162 @@
+//! Clients that run [undo](iosdb_store::undo) between their random requests, and the oracle `undo`.
+//!
+//! The oracle looks at the model's list of changes, not at the plan: each write of an undo must restore the state from
+//! before its revisions, of a key that nobody has changed after them. That includes attempts that arrive late.
+
+use super::World;
+use crate::{
+    coverage::Mark,
+    oracle::Oracle,
+    store_model::{Change, StoreModel, random_key},
+    subject::Random,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    LeaseId, Revision,
+    client::{Outcome, WhyNotDone},
+};
+use iosdb_store::{
+    Keys, Operation, encode_list,
+    locks::{LeaseCursor, LeaseQuery},
+    undo::{Action, Applier, Planner, Scope, Step},
+};
+
+/// The undo that a client has in progress.
+#[derive(Clone, Debug)]
+pub struct Undo {
+    planner: Planner,
+    applier: Applier,
+    /// The number of the client's request that the undo waits for.
+    awaited: u64,
+}
+
+impl World {
+    /// The request with this number, if it belongs to an undo or lists leases. The client's other requests cause
+    /// conflicts.
+    pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
+        let mut random = Random::new(self.choose, client_id, !(number as u32));
+        let slot = &mut self.clients[usize::from(client_id)].undo;
+        let keys = Keys::From(random_key(random.below(3)));
+        match random.below(if slot.is_some() { 3 } else { 24 }) {
+            0 | 1 => {}
+            3 => {
+                let locks = *random.pick(&[None, Some(Keys::ALL), Some(Keys::ALL), Some(keys)]);
+                let from = LeaseCursor { lease: LeaseId(random.below(4) / 3 * (1 << 59)), key: keys.first() };
+                return Some(encode_list(&[Operation::DescribeLeases(LeaseQuery { locks, from })]).into());
+            }
+            _ => return None,
+        }
+        let undo = slot.get_or_insert_with(|| {
+            let (model, end) = (&self.model_check.model, self.model_check.model.state().revision.next());
+            let recent = model.changes_in(Revision(0), end).iter().rev().filter(|it| keys.contains(&it.after.key));
+            let first = recent.take(1 + random.below(6) as usize).last().map_or(end, |change| change.revision);
+            let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
+            let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
+            Undo { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited: 0 }
+        });
+        undo.awaited = number;
+        let Some((_, request)) = undo.applier.request() else { return undo.planner.request() };
+        self.model_check.undo_scopes.insert(request.clone(), undo.planner.scope());
+        Some(request)
+    }
+
+    pub(super) fn on_undo_outcome(&mut self, client_id: u8, number: u64, outcome: &Outcome) {
+        let slot = &mut self.clients[usize::from(client_id)].undo;
+        let Some(mut undo) = slot.take_if(|undo| undo.awaited == number) else { return };
+        let is_applying = undo.applier.request().is_some();
+        let result = match outcome {
+            Outcome::Done { revision, reply } if is_applying => undo.applier.on_reply(*revision, reply),
+            Outcome::Done { revision, reply } => {
+                undo.planner.on_reply(*revision, reply).map(|page| undo.applier = Applier::new(&page))
+            }
+            Outcome::NotDone { why: WhyNotDone::Refused(_) } => return,
+            Outcome::NotDone { .. } | Outcome::Unknown { .. } => {
+                if is_applying {
+                    self.outcome.marks.insert(Mark::UndoRepeated);
+                }
+                Ok(())
+            }
+        };
+        let is_page_done = undo.applier.request().is_none();
+        if is_applying && is_page_done {
+            undo.applier.steps().for_each(|step| self.check_reported_step(step, undo.planner.scope()));
+        }
+        if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
+            self.clients[usize::from(client_id)].undo = Some(undo);
+        }
+    }
+
+    fn check_reported_step(&mut self, step: Step<'_>, scope: Scope) {
+        let newer = self.model_check.model.changes_in(scope.last.next(), Revision(u64::MAX));
+        let mut newer = newer.iter().filter(|change| change.after.key == step.key);
+        let is_true = match step.action {
+            Action::Restore | Action::Delete => {
+                newer.any(|change| content_after(change) == step.wanted.map(|it| (it.value, it.lease)))
+            }
+            Action::Conflict => {
+                if step.changed <= scope.last {
+                    self.outcome.marks.insert(Mark::UndoConflict);
+                }
+                newer.next().is_some()
+            }
+            _ => return,
+        };
+        self.outcome.checks.count(Oracle::Undo);
+        if !is_true {
+            let (action, key) = (step.action.name(), step.key.escape_ascii());
+            self.report_violation(Oracle::Undo, format!("an undo reports {action} for \"{key}\", which is not true"));
+        }
+    }
+}
+
+fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
+    (!change.deleted).then_some((&change.after.value[..], change.after.metadata.lease))
+}
+
+/// Checks the request of an undo that the model has just executed. Before it, the model was at `revision`, and its
+/// history began at `oldest`.
+pub fn check_writes(model: &StoreModel, scope: Scope, (oldest, revision): (Revision, Revision)) -> Result<(), String> {
+    for write in model.changes_in(revision.next(), Revision(u64::MAX)) {
+        let earlier = model.changes_in(Revision(0), write.revision).iter();
+        let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
+        let last_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
+        let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
+        // The store cannot know of a key that was deleted before its history begins.
+        if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
+            return fail("overwrites a newer change");
+        }
+        let Some(undone) = last_until(scope.last).filter(|change| change.revision >= scope.first) else {
+            return fail("writes a key that its revisions have not changed");
+        };
+        let first = if scope.deletions_only { undone.revision } else { scope.first };
+        if content_after(write) != last_until(Revision(first.0 - 1)).and_then(content_after) {
+            return fail("writes another state than the earlier one");
+        }
+        if !scope.with_leases && [write, undone].iter().any(|change| change.after.metadata.lease != LeaseId::NONE) {
+            return fail("writes a key that has or had a lease");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use iosdb_core::Index;
+
+    #[test]
+    fn wrong_writes_of_an_undo_are_reported() {
+        let check = |lines: &[&str]| {
+            let mut model = StoreModel::default();
+            for line in ["put a 1", "delete a"].iter().chain(lines) {
+                model.write(Index(1), 0, &iosdb_store::text::parse_line(line).unwrap().1);
+            }
+            let scope = Scope { last: Revision(3), ..Scope::after(Revision(2), false) };
+            check_writes(&model, scope, (Revision(0), Revision(model.state().revision.0 - 1)))
+        };
+        assert_eq!(check(&["put a 1"]), Ok(()));
+        assert!(check(&["put a 2"]).unwrap_err().contains("another state"));
+        assert!(check(&["put b 1"]).unwrap_err().contains("have not changed"));
+        assert!(check(&["put a 2", "delete a", "put a 1"]).unwrap_err().contains("newer change"));
+    }
+}
