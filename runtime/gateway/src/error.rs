@@ -11,7 +11,7 @@ use iosdb_core::{
     message::{AlarmKind, Refusal},
     rights::Denial,
 };
-use iosdb_store::{ExecutionError, auth::AuthError};
+use iosdb_store::{ExecutionError, ReplyError, auth::AuthError};
 use std::borrow::Cow;
 
 /// The reason why a call has failed.
@@ -159,6 +159,15 @@ impl From<ExecutionError> for Error {
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
                 Error::with_text(Code::Internal, error.to_string())
             }
+        }
+    }
+}
+
+impl From<ReplyError> for Error {
+    fn from(error: ReplyError) -> Self {
+        match error {
+            ReplyError::Refused(error) => error.into(),
+            ReplyError::Unexpected => UNEXPECTED_REPLY,
         }
     }
 }

@@ -36,6 +36,8 @@ fn request_of(method: &str) -> Vec<u8> {
     match method {
         "Range" | "RangeStream" | "Put" | "DeleteRange" | "Lock" | "Unlock" | "Campaign" | "Leader" | "Observe" => key,
         "Txn" => field(3, &field(4, &field(3, &field(1, &key)))),
+        "Undo" => vec![8, 1],
+        "Revert" => [key, vec![16, 1]].concat(),
         "Watch" => field(1, &key),
         "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" => vec![8, 7, 16, 1],
         "Proclaim" | "Resign" => field(1, &[key, field(2, b"k")].concat()),
@@ -96,6 +98,11 @@ fn json(address: SocketAddr, path: &str, token: Option<&str>) -> String {
     let nested = format!(r#""failure": [{{"request_range": {key}}}], "create_request": {key}, "leader": {key}"#);
     let id = if path.ends_with("lease/grant") { 0 } else { 7 };
     let body = format!(r#"{{"key": "aw==", "name": "aw==", "ID": {id}, "keys": true, {nested}}}"#);
+    let body = match name_of(path) {
+        "undo" => r#"{"revision": 1}"#,
+        "revert" => r#"{"prefix": "aw==", "to_revision": 1}"#,
+        _ => &body,
+    };
     let header = token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
     let (mut socket, mut response) = (connect(address), String::new());
     write!(socket, "POST {path} HTTP/1.1\r\nHost: h\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();

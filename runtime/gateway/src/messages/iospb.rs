@@ -94,6 +94,163 @@ pub struct WhoAmIResponse {
     #[prost(int64, tag = "5")]
     pub time_ms: i64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocksRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocksResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub locks: ::prost::alloc::vec::Vec<LockQueue>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockQueue {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(int64, tag = "3")]
+    pub permits: i64,
+    #[prost(message, repeated, tag = "4")]
+    pub holders: ::prost::alloc::vec::Vec<LockParticipant>,
+    #[prost(message, repeated, tag = "5")]
+    pub waiters: ::prost::alloc::vec::Vec<LockParticipant>,
+    #[prost(int64, tag = "6")]
+    pub waiter_count: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockParticipant {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+    #[prost(int64, tag = "3")]
+    pub token: i64,
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub process: i64,
+    #[prost(string, tag = "6")]
+    pub program: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "9")]
+    pub time_ms: i64,
+    #[prost(message, optional, tag = "10")]
+    pub author: ::core::option::Option<Author>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeasesRequest {
+    #[prost(int64, tag = "1")]
+    pub limit: i64,
+    #[prost(int64, tag = "2")]
+    pub cursor: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeasesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub leases: ::prost::alloc::vec::Vec<LeaseSummary>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    #[prost(int64, tag = "3")]
+    pub cursor: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseSummary {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int64, tag = "2")]
+    pub ttl_ms: i64,
+    #[prost(int64, tag = "3")]
+    pub remaining_ms: i64,
+    #[prost(string, tag = "4")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub key_count: i64,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub first_key: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "7")]
+    pub author: ::core::option::Option<Author>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoRequest {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(int64, tag = "2")]
+    pub last_revision: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "4")]
+    pub prefix: bool,
+    #[prost(bool, tag = "5")]
+    pub deleted: bool,
+    #[prost(bool, tag = "6")]
+    pub with_leases: bool,
+    #[prost(bool, tag = "7")]
+    pub dry_run: bool,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevertRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub to_revision: i64,
+    #[prost(int64, tag = "3")]
+    pub last_revision: i64,
+    #[prost(bool, tag = "4")]
+    pub with_leases: bool,
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndoResponse {
+    #[prost(int64, tag = "1")]
+    pub restored: i64,
+    #[prost(int64, tag = "2")]
+    pub deleted: i64,
+    #[prost(int64, tag = "3")]
+    pub conflicts: i64,
+    #[prost(int64, tag = "4")]
+    pub leased: i64,
+    #[prost(int64, tag = "5")]
+    pub too_large: i64,
+    #[prost(message, repeated, tag = "6")]
+    pub steps: ::prost::alloc::vec::Vec<UndoStep>,
+    #[prost(int64, tag = "7")]
+    pub revision: i64,
+    #[prost(int64, tag = "8")]
+    pub last_revision: i64,
+    #[prost(bool, tag = "9")]
+    pub more: bool,
+    #[prost(bytes = "bytes", tag = "10")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoStep {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub action: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "5")]
+    pub size: i64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -7,6 +7,7 @@ mod elections;
 pub(crate) mod health;
 mod identity;
 mod history;
+mod holders;
 mod kv;
 mod leases;
 mod locks;
@@ -18,6 +19,7 @@ mod large_writes;
 mod recipes;
 mod transactions;
 mod usage;
+mod undo;
 mod watches;
 
 use crate::{
@@ -114,6 +116,10 @@ methods! {
     "/iospb.Usage/Clients": USER => unary(usage::clients),
     "/iospb.Usage/Du": STORE => unary(usage::du),
     "/iospb.Usage/Search": STORE => unary(usage::search),
+    "/iospb.Undo/Undo": STORE => unary(undo::undo),
+    "/iospb.Undo/Revert": STORE => unary(undo::revert),
+    "/iospb.Holders/Locks": STORE => unary(holders::locks),
+    "/iospb.Holders/Leases": STORE => unary(holders::leases),
 }
 
 /// Serves a method with one request and one reply.

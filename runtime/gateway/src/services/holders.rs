@@ -1,0 +1,92 @@
+//! The service `Holders`: who holds locks and leases.
+
+use super::{OperationResult, history::author, only_result, request};
+use crate::{
+    calls::Call,
+    error::{self, Code, Error},
+    messages::iospb::{
+        LeaseSummary, LeasesRequest, LeasesResponse, LockParticipant, LockQueue, LocksRequest, LocksResponse,
+    },
+};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Span, service::Access};
+use iosdb_store::{
+    Operation,
+    locks::{LeaseCursor, LeaseQuery, LeaseRow, LockListing, Participant},
+};
+use prost::Message;
+
+const LISTED_WAITERS_MAX: usize = 100;
+const LISTED_LEASES_MAX: usize = 1000;
+/// A response gets no further lock when it has this size.
+const LOCKS_BYTES_MAX: usize = 128 << 10;
+/// A listing needs at most this many times the memory of the replies that it has read.
+const MEMORY_FACTOR: usize = 8;
+
+pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Error> {
+    let mut listing = LockListing::new(&query.prefix);
+    while let Some(request) = listing.request() {
+        let (_, reply) = call.execute(Access::Read.into(), request).await?;
+        call.charge_reply(MEMORY_FACTOR * reply.len()).map_err(|error| Error {
+            limit: error.limit,
+            ..Error::with_text(Code::ResourceExhausted, "too many locks to sort; set a prefix, or use `ios lock ls`")
+        })?;
+        listing.on_reply(&reply)?;
+    }
+    let (mut locks, mut bytes) = (Vec::new(), 0);
+    for queue in listing.queues(&query.cursor) {
+        let name = Bytes::copy_from_slice(queue.name);
+        if bytes >= LOCKS_BYTES_MAX {
+            return Ok(LocksResponse { locks, more: true, cursor: name });
+        }
+        let mut participants = queue.participants().map(participant);
+        let lock = LockQueue {
+            name,
+            kind: queue.kind.to_owned(),
+            permits: queue.permits.into(),
+            holders: participants.by_ref().take(queue.holder_count).collect(),
+            waiter_count: participants.len() as i64,
+            waiters: participants.take(LISTED_WAITERS_MAX).collect(),
+        };
+        bytes += lock.encoded_len();
+        locks.push(lock);
+    }
+    Ok(LocksResponse { locks, ..Default::default() })
+}
+
+fn participant(it: Participant<'_>) -> LockParticipant {
+    LockParticipant {
+        key: Bytes::copy_from_slice(it.key),
+        lease: it.lease.0.cast_signed(),
+        token: it.token.0.cast_signed(),
+        host: it.host.unwrap_or_default(),
+        process: it.process.unwrap_or_default().into(),
+        program: it.program.unwrap_or_default(),
+        user: it.owner.user().unwrap_or_default().to_owned(),
+        value: Bytes::copy_from_slice(it.value),
+        time_ms: it.since.0.cast_signed(),
+        author: author(it.owner),
+    }
+}
+
+pub async fn leases(call: &Call, query: LeasesRequest) -> Result<LeasesResponse, Error> {
+    let from = LeaseCursor { lease: LeaseId(query.cursor.cast_unsigned()), key: b"" };
+    let read = request(Operation::DescribeLeases(LeaseQuery { locks: None, from }));
+    let (_, reply) = call.execute(Access::Read.into(), read).await?;
+    let OperationResult::LeasePage(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    let milliseconds = |span: Span| (span.0 / Span::millis(1).0).cast_signed();
+    let summary = |row: LeaseRow<'_>| LeaseSummary {
+        id: row.lease.0.cast_signed(),
+        ttl_ms: milliseconds(row.ttl),
+        remaining_ms: milliseconds(row.left),
+        owner: row.granted.author.user().unwrap_or_default().to_owned(),
+        key_count: row.key_count.cast_signed(),
+        first_key: row.pair.map(|pair| reply.slice_ref(pair.key)).unwrap_or_default(),
+        author: author(row.granted.author),
+    };
+    let limit = usize::try_from(query.limit).ok().filter(|limit| (1..LISTED_LEASES_MAX).contains(limit));
+    let mut rows = page.rows.items();
+    let leases = rows.by_ref().take(limit.unwrap_or(LISTED_LEASES_MAX)).map(summary).collect();
+    let next = rows.next().map(|row| row.lease).or(page.next.map(|next| next.lease));
+    Ok(LeasesResponse { leases, more: next.is_some(), cursor: next.unwrap_or_default().0.cast_signed() })
+}

@@ -1,0 +1,110 @@
+//! The service `Undo`. A call plans and writes page by page, and returns a cursor when its time is up.
+
+use crate::{
+    calls::Call,
+    error::{self, Code, Error},
+    messages::iospb::{RevertRequest, UndoRequest, UndoResponse, UndoStep},
+};
+use bytes::Bytes;
+use iosdb_core::{Revision, Span, Time, service::Access};
+use iosdb_store::{
+    Keys,
+    undo::{Applier, BATCH_BYTES_MAX, Counts, Planner, Scope, Step},
+};
+
+/// A call begins no page after this time.
+const CALL_TIME: Span = Span::millis(300);
+/// A response lists so many keys that are written, and as many that are left alone.
+const LISTED_STEPS_MAX: u64 = 100;
+const LISTED_BYTES_MAX: usize = 4 << 10;
+
+pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
+    let (first, mut end) = (revision(request.revision)?, Vec::new());
+    let last = if request.last_revision == 0 { first } else { revision(request.last_revision)? };
+    if last < first {
+        return Err(Error::with_text(Code::InvalidArgument, "`last_revision` is below `revision`"));
+    }
+    let keys = match request.prefix || request.key.is_empty() {
+        true => Keys::with_prefix(&request.key, &request.cursor, &mut end),
+        false => Keys::One(&request.key),
+    };
+    let scope = Scope { first, last, deletions_only: request.deleted, with_leases: request.with_leases };
+    run(call, Planner::new(keys, scope), request.dry_run).await
+}
+
+pub async fn revert(call: &Call, request: RevertRequest) -> Result<UndoResponse, Error> {
+    if request.prefix.is_empty() {
+        return Err(Error::with_text(Code::InvalidArgument, "`prefix` is missing"));
+    }
+    let last = Revision(request.last_revision.cast_unsigned());
+    let scope = Scope { last, ..Scope::after(revision(request.to_revision)?, request.with_leases) };
+    let planner = Planner::new(Keys::with_prefix(&request.prefix, &request.cursor, &mut Vec::new()), scope);
+    run(call, planner, request.dry_run).await
+}
+
+fn revision(number: i64) -> Result<Revision, Error> {
+    let revision = (number > 0).then_some(Revision(number.cast_unsigned()));
+    revision.ok_or_else(|| Error::with_text(Code::InvalidArgument, "a revision is missing, or below 1"))
+}
+
+async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<UndoResponse, Error> {
+    let (end, mut counts, mut steps, mut written) = (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
+    while planner.cursor().is_some() && call.now() < end {
+        let page = read_page(call, &mut planner, end).await?;
+        let mut applier = Applier::new(&page);
+        while !is_dry_run && let Some((access, request)) = applier.request() {
+            match call.execute(access.into(), request).await {
+                Ok((revision, reply)) => applier.on_reply(revision, &reply)?,
+                Err(error) if error == error::REQUEST_TOO_LARGE => applier.on_too_large(),
+                Err(error) => return Err(error),
+            }
+        }
+        for step in applier.steps() {
+            counts.add(step.action);
+            let number = if step.action.writes() { counts.written() } else { counts.left_alone() };
+            if number <= LISTED_STEPS_MAX {
+                let step = listed(step);
+                call.charge_memory(step.key.len() + step.value.len());
+                steps.push(step);
+            }
+        }
+        written = applier.revision().or(written);
+        call.release_memory(page.len());
+    }
+    Ok(UndoResponse {
+        restored: counts.restored.cast_signed(),
+        deleted: counts.deleted.cast_signed(),
+        conflicts: counts.conflicts.cast_signed(),
+        leased: counts.leased.cast_signed(),
+        too_large: counts.too_large.cast_signed(),
+        steps,
+        revision: written.unwrap_or_default().0.cast_signed(),
+        last_revision: planner.scope().last.0.cast_signed(),
+        more: planner.cursor().is_some(),
+        cursor: Bytes::copy_from_slice(planner.cursor().unwrap_or_default()),
+    })
+}
+
+/// Reads steps until they fill a batch, and charges their memory to the call.
+async fn read_page(call: &Call, planner: &mut Planner, end: Time) -> Result<Bytes, Error> {
+    let mut page = Vec::new();
+    while let Some(request) = planner.request().filter(|_| page.len() < BATCH_BYTES_MAX && call.now() < end) {
+        let (revision, reply) = call.execute(Access::Read.into(), request).await?;
+        let steps = planner.on_reply(revision, &reply)?;
+        call.charge_reply(steps.len())?;
+        page.extend_from_slice(&steps);
+    }
+    Ok(page.into())
+}
+
+fn listed(Step { key, action, wanted, .. }: Step<'_>) -> UndoStep {
+    let start = |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(LISTED_BYTES_MAX)]);
+    let value = wanted.map_or(&b""[..], |content| content.value);
+    UndoStep {
+        key: start(key),
+        action: action.name().to_owned(),
+        why: action.obstacle().unwrap_or_default().to_owned(),
+        value: start(value),
+        size: value.len() as i64,
+    }
+}
