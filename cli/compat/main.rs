@@ -29,5 +29,6 @@ mod readme;
 mod security;
 mod system_calls;
 mod tls;
+mod undo;
 mod tools;
 mod usage;

@@ -108,6 +108,10 @@ impl Arguments {
         if source("config") == Some(ValueSource::CommandLine) && source("endpoints") == Some(ValueSource::EnvVariable) {
             arguments.global.endpoints.clear();
         }
+        if arguments.global.show_revision && !matches!(&arguments.command, Some(Command::Kv(it)) if it.changes_keys()) {
+            let why = "--show-revision applies only to commands that change keys; for others, try --output json";
+            return Err(command.error(ErrorKind::ArgumentConflict, why));
+        }
         let Some(format) = explicit_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
         let why = match &arguments.command {
@@ -308,7 +312,7 @@ impl Command {
     fn accepts_output_format(&self) -> bool {
         use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {
-            Claim(command) => matches!(command, ClaimCommand::Leader { .. }),
+            Claim(command) => matches!(command, ClaimCommand::Leader { .. } | ClaimCommand::Locks { .. }),
             Command::Tls(_) => false,
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
             _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),

@@ -7,6 +7,7 @@ use iosdb_core::{
 };
 use iosdb_harness::LaunchError;
 use iosdb_server::ServerError;
+use iosdb_store::ReplyError;
 use std::{fmt, process::ExitCode};
 
 /// Exit codes. Scripts rely on the numbers, so they never change.
@@ -123,6 +124,15 @@ impl CommandError {
             Exit::Unknown,
             format!("outcome unknown: {why}; the operation may have taken effect, or may still do so"),
         )
+    }
+}
+
+impl From<ReplyError> for CommandError {
+    fn from(error: ReplyError) -> Self {
+        match error {
+            ReplyError::Refused(error) => Self::new(Exit::NotDone, format!("not done: {error}")),
+            ReplyError::Unexpected => Self::new(Exit::Error, "invalid answer: it does not match the command"),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod arguments;
 mod diff;
+mod delete;
 mod dump;
 mod etcd;
 mod exec;
@@ -9,6 +10,7 @@ mod history;
 mod leases;
 mod lists;
 mod transactions;
+mod undo;
 mod watch;
 #[cfg(test)]
 mod tests;
@@ -69,16 +71,13 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
             b"" if at.is_none() && prefix_argument.is_none() => run_single(&mut connection, global, command, &value),
             prefix => lists::count(&mut connection, global, prefix, *at),
         },
-        KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
-        KvCommand::Delete(Delete { key, prefix, .. }) => match prefix.of(key.as_ref())? {
-            // An unset variable in a script gives an empty prefix, which must not wipe the whole store.
-            Some(b"") => {
-                let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
-                Err(CommandError::new(Exit::Usage, why))
-            }
-            Some(prefix) => lists::delete(&mut connection, global, prefix),
+        KvCommand::Delete(arguments) => match delete::prefix(arguments)? {
+            prefix if arguments.dry_run => delete::list(&mut connection, global, arguments, prefix),
+            Some(prefix) => delete::run(&mut connection, global, prefix),
             None => run_single(&mut connection, global, command, &value),
         },
+        KvCommand::Undo(arguments) => undo::undo(&mut connection, global, arguments),
+        KvCommand::Revert(arguments) => undo::revert(&mut connection, global, arguments),
         KvCommand::Put { ttl: Some(ttl), .. } => put_with_ttl(&mut connection, global, command, &value, *ttl),
         _ => run_single(&mut connection, global, command, &value),
     };
@@ -132,7 +131,31 @@ fn run_single(
     if let Some(remark) = printed.notice {
         notice(remark);
     }
+    show_revision(global, answer.revision, has_changed(&outcome_of(&answer.reply)?));
     Ok(printed.exit)
+}
+
+/// Follows `--show-revision`. A request that changes nothing gets the revision of an earlier write, which is not shown.
+fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
+    if global.show_revision {
+        notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
+    }
+}
+
+fn has_changed(outcome: &OperationReply<'_>) -> bool {
+    match outcome {
+        OperationReply::Written { .. } | OperationReply::Number(_) | OperationReply::CreatedKey(_) => true,
+        OperationReply::Deleted(found) => found.count > 0,
+        OperationReply::Branch { outcomes, .. } => outcomes.iter().any(has_changed),
+        _ => false,
+    }
+}
+
+/// Follows `--show-revision` for a command whose changes may have any number of revisions.
+fn show_final_revision(global: &Global, revision: Revision) {
+    if global.show_revision {
+        notice(format_args!("now at revision {revision}"));
+    }
 }
 
 /// Runs `ios put` with a new lease.
@@ -395,6 +418,7 @@ fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
         KvCommand::Ls(_) | KvCommand::Watch(_) | KvCommand::History(_) | KvCommand::Diff(_) => ("list", None),
         KvCommand::Incr { key, .. } => ("increment", Some(key)),
         KvCommand::Txn { .. } => ("transaction", None),
+        KvCommand::Undo(_) | KvCommand::Revert(_) => ("undo", None),
         KvCommand::Lease(_) => ("lease", None),
         KvCommand::Export { .. } => ("export", None),
         KvCommand::Import { .. } => ("import", None),

@@ -42,6 +42,9 @@ pub struct Global {
     /// stale (any member, at once, perhaps with old data)
     #[arg(long, global = true, value_name = "MODE", value_parser = read_mode)]
     pub read: Option<ReadMode>,
+    /// After a write, print its revision on standard error. `ios undo` takes that number
+    #[arg(long, global = true)]
+    pub show_revision: bool,
     /// Suggest a new election after this many failed attempts; 0 for never [default: 4]
     #[arg(long, global = true, value_name = "N", env = "IOS_BEFORE_FORCE")]
     pub before_force: Option<u32>,

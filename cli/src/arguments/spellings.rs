@@ -237,6 +237,9 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
     } else if let Some((length, replacement)) = translation {
         line.splice(position..position + length, replacement);
+    } else if match_pattern("lock ls|list", words).is_some() && !words.iter().any(|word| word == "--") {
+        // With a command to run, `ls` is the name of a lock.
+        line.splice(position..position + 2, ["locks".into()]);
     } else if ios_command.is_some() {
         line[position].make_ascii_lowercase();
     }

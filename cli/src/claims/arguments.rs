@@ -8,13 +8,13 @@ use std::ffi::OsString;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ClaimCommand {
-    /// Run a command while holding a lock
+    /// Run a command while holding a lock; `ios lock ls` lists holders and waiters
     ///
     /// The command and all its descendants end before the lock is released or can expire, even if this program is
     /// stopped or killed. IOS_LOCK_TOKEN grows with each holder, and IOS_LOCK_KEY exists as long as the lock is held.
     /// `etcdctl lock` takes the same locks.
     #[command(before_help = "Examples:\n  ios lock backup -- ./backup.sh\n  ios lock backup --try -- ./backup.sh\n  \
-                             ios lock backup --once-per 1d -- ./backup.sh")]
+                             ios lock backup --once-per 1d -- ./backup.sh\n  ios lock ls")]
     Lock {
         /// Name of the lock
         name: OsString,
@@ -24,6 +24,16 @@ pub enum ClaimCommand {
         once_per: Option<Span>,
         #[command(flatten)]
         run: RunOptions,
+    },
+    /// List the holders and waiters of all locks, elections and semaphores
+    ///
+    /// AGE counts from the moment at which a participant joined the queue, or last changed its value.
+    #[command(hide = true, override_usage = "ios lock ls [OPTIONS]")]
+    #[command(before_help = "Examples:\n  ios lock ls\n  ios lock ls --prefix jobs/ -o json")]
+    Locks {
+        /// Only names with this prefix
+        #[arg(long)]
+        prefix: Option<OsString>,
     },
     /// Run a command while being the leader of an election
     #[command(before_help = "Example:\n  ios elect scheduler $(hostname) -- ./scheduler")]

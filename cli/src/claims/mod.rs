@@ -4,6 +4,7 @@
 pub mod arguments;
 mod election;
 mod hold;
+mod list;
 mod once;
 mod register;
 mod requests;
@@ -53,6 +54,7 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError
         ClaimCommand::Register(arguments) => {
             with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
+        ClaimCommand::Locks { prefix } => list::run(global, prefix.as_deref().unwrap_or_default().as_bytes()),
         ClaimCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{LeaseId, Span};
+use iosdb_core::{LeaseId, Revision, Span};
 use iosdb_store::PutLease;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
@@ -65,7 +65,8 @@ pub enum KvCommand {
     /// Delete a key, or all keys with a prefix
     ///
     /// With --prefix, the number of deleted keys is printed. This is not atomic: up to 1000 keys are deleted at a time,
-    /// and a key written meanwhile may remain. An empty prefix is refused.
+    /// and a key written meanwhile may remain. An empty prefix is refused. The command that takes the deletion back is
+    /// printed on standard error.
     #[command(before_help = "Examples:\n  ios delete greeting\n  ios delete --prefix sessions/")]
     #[command(visible_aliases = ["del", "rm"])]
     Delete(Delete),
@@ -189,6 +190,18 @@ pub enum KvCommand {
         #[arg(long)]
         replace: bool,
     },
+    /// Take back the changes of a revision
+    ///
+    /// Shows what it would write, and asks. Keys that have changed since, and keys that have or had a lease, are listed
+    /// and left alone; the exit code is then 3. More than 1000 keys or 200 KiB take several requests. After a failure,
+    /// the same command writes the rest.
+    #[command(before_help = "Examples:\n  ios undo 17\n  ios undo 17..20 --prefix conf/ --yes")]
+    Undo(Undo),
+    /// Give the keys with a prefix the state that they had earlier
+    ///
+    /// Keys that did not exist then are deleted. Otherwise, this works like `ios undo`.
+    #[command(before_help = "Examples:\n  ios revert conf/ --to 10m\n  ios revert conf/ --to 17 --dry-run")]
+    Revert(Revert),
     /// Discard the history before a revision. Older revisions can no longer be read
     #[command(before_help = "Example:\n  ios compact 2")]
     #[command(alias = "compaction")]
@@ -323,6 +336,63 @@ pub struct Delete {
     /// Delete all keys, in the same way as --prefix
     #[arg(long, conflicts_with_all = ["key", "as_prefix"])]
     pub all: bool,
+    /// List the keys, and delete nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Undo {
+    /// A revision as `ios history` shows it, or FIRST..LAST, which includes both
+    #[arg(value_name = "REVISION", value_parser = revisions)]
+    pub revisions: (Revision, Revision),
+    /// Only keys with this prefix
+    #[arg(long)]
+    pub prefix: Option<OsString>,
+    /// Only this key
+    #[arg(long, conflicts_with = "prefix")]
+    pub key: Option<OsString>,
+    /// Only restore deleted keys, with the last value that they had
+    #[arg(long)]
+    pub deleted: bool,
+    #[command(flatten)]
+    pub options: UndoOptions,
+}
+
+fn revisions(text: &str) -> Result<(Revision, Revision), String> {
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok((Revision(first), Revision(last))),
+        _ => Err("expected revisions such as 17 or 17..20. For a time: ios revert PREFIX --to TIME".to_owned()),
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Revert {
+    /// Prefix of the keys
+    #[arg(required_unless_present = "all")]
+    pub prefix: Option<OsString>,
+    /// Revert all keys
+    #[arg(long, conflicts_with = "prefix")]
+    pub all: bool,
+    /// The state to return to: a revision, a time, or an age such as 10m
+    #[arg(long, value_name = "WHEN")]
+    pub to: Moment,
+    #[command(flatten)]
+    pub options: UndoOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct UndoOptions {
+    /// Write without asking
+    #[arg(short, long)]
+    pub yes: bool,
+    /// List every key, and write nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Include keys whose lease still exists, except those of locks, elections and semaphores
+    #[arg(long)]
+    pub with_leases: bool,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -415,6 +485,16 @@ pub struct Diff {
 }
 
 impl KvCommand {
+    /// Whether the command may change keys, so that `--show-revision` applies.
+    pub fn changes_keys(&self) -> bool {
+        use KvCommand::{Cas, Delete, Import, Incr, Lease, Put, Revert, Txn, Undo};
+        match self {
+            Import { etcd, .. } => etcd.address.is_none(),
+            Lease(command) => matches!(command, LeaseCommand::Revoke { .. }),
+            _ => matches!(self, Put { .. } | Delete(_) | Cas { .. } | Incr { .. } | Txn { .. } | Undo(_) | Revert(_)),
+        }
+    }
+
     /// Whether the command sends reads, so that `--read` applies.
     pub fn reads(&self) -> bool {
         use KvCommand::{Count, Exists, Export, Get, Lease, Ls, Txn};

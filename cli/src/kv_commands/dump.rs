@@ -346,6 +346,7 @@ pub fn import(
         CommandError::new(exit, format!("{written} of {total} keys were written, then this failed: {error}; {advice}"))
     })?;
     let Import { written, deleted, revision, .. } = import;
+    super::show_final_revision(global, revision);
     if replace && import.has_lost_results {
         notice("an answer was lost, so more keys may have been deleted than are counted here");
     }
@@ -425,7 +426,7 @@ impl Import<'_> {
             if let (Operation::Delete { keys, .. }, OperationReply::Deleted(found)) = (operation, outcome) {
                 self.deleted += found.count;
                 if found.more {
-                    delete_keys(self.connection, keys, &mut self.deleted)?;
+                    delete_keys(self.connection, keys, |count, _| self.deleted += count)?;
                 }
             }
         }

@@ -31,6 +31,7 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
     };
     let answer = ask(connection, operation)?;
     print(global, subcommand, lease, operation, &answer)?;
+    super::show_final_revision(global, answer.revision);
     Ok(Exit::Ok)
 }
 

@@ -103,33 +103,18 @@ pub fn count(
     Ok(Exit::Ok)
 }
 
-pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
-    let (mut deleted, mut range_end) = (0, Vec::new());
-    let keys = Keys::with_prefix(prefix, b"", &mut range_end);
-    let revision = delete_keys(connection, keys, &mut deleted).map_err(|error| match deleted {
-        0 => error,
-        // `NotDone` would be wrong: some of the keys are already deleted.
-        _ => CommandError::new(
-            if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error },
-            format!("{deleted} keys were deleted, then this failed: {error}"),
-        ),
-    })?;
-    print_number(global, "deleted", prefix, deleted, revision)?;
-    Ok(Exit::Ok)
-}
-
-/// Deletes keys with as many requests as it takes, and adds their number to `deleted`.
+/// Deletes keys with as many requests as it takes. `on_deleted` gets the count and the revision of each.
 pub(super) fn delete_keys(
     connection: &mut Connection,
     keys: Keys<'_>,
-    deleted: &mut u64,
+    mut on_deleted: impl FnMut(u64, Revision),
 ) -> Result<Revision, CommandError> {
     let request = encode(&[Operation::Delete { keys, limit: DELETE_BATCH_KEYS, previous: false }]);
     let request = request.expect("one operation is a valid request");
     loop {
         let answer = connection.ask(Access::Write, request.clone())?;
         let (count, more) = deleted_in(&answer.reply)?;
-        *deleted += count;
+        on_deleted(count, answer.revision);
         if !more {
             return Ok(answer.revision);
         }
@@ -146,7 +131,7 @@ pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     found_in(reply).map(|found| (found.count, found.more))
 }
 
-fn print_number(
+pub(super) fn print_number(
     global: &Global,
     name: &str,
     prefix: &[u8],

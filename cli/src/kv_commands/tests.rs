@@ -65,7 +65,7 @@ fn put(key: &str, value: &str) -> KvCommand {
 }
 
 fn delete(key: &str) -> KvCommand {
-    KvCommand::Delete(Delete { key: Some(key.into()), prefix: Prefix::default(), all: false })
+    KvCommand::Delete(Delete { key: Some(key.into()), prefix: Prefix::default(), all: false, dry_run: false })
 }
 
 const SIMPLE: OutputForm = OutputForm::Format(Format::Simple);

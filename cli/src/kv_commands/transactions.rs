@@ -1,6 +1,6 @@
 //! `ios txn`: runs a line in the syntax of the interactive client as one atomic request.
 
-use super::{insert_bytes, insert_metadata, outcomes_of};
+use super::{has_changed, insert_bytes, insert_metadata, outcomes_of, show_final_revision, show_revision};
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
@@ -19,6 +19,11 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
     }
     let answer = connection.ask(access, request.clone())?;
     let outcomes = outcomes_of(&answer.reply)?;
+    match outcomes[..] {
+        // The reply to a revocation does not say whether the lease had keys.
+        [OperationReply::Done] => show_final_revision(global, answer.revision),
+        _ => show_revision(global, answer.revision, outcomes.iter().any(has_changed)),
+    }
     let exit = if outcomes.iter().all(conditions_held) { Exit::Ok } else { Exit::False };
     if global.output == Some(Format::Json) {
         if iosdb_store::is_truncated(List::new(&request), &outcomes) {

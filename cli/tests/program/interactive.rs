@@ -124,6 +124,20 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
 }
 
 #[test]
+fn undo_asks_and_keeps_what_is_written_during_the_question() {
+    let cluster = one_member_cluster();
+    cluster.ios(&["txn", "put a 1; put b 1"]);
+    for (answer, key, result) in [("\n", "c", "not done"), ("y\n", "b", "1 deleted, 1 left alone")] {
+        let mut terminal = Terminal::start(&cluster.command(&["undo", "2", "--timeout", "15s"]), cluster.root.path());
+        terminal.expect("2 to delete, 0 to leave alone\nWrite this? [y/N]");
+        cluster.ios(&["put", key, "2"]);
+        terminal.type_in(answer);
+        terminal.expect(result);
+    }
+    assert_eq!(cluster.ios(&["ls"]), "b, 2\nc, 2\n");
+}
+
+#[test]
 fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
     let cluster = one_member_cluster();
     let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);

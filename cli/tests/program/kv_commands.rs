@@ -137,12 +137,13 @@ fn lists_counts_and_deletions_are_limited_to_a_prefix() {
     check(&["count", "--prefix", "k"], "100000\n");
     check(&["count", "--prefix", "k01"], "1000\n");
     check(&["count", "--prefix", "x"], "0\n");
-    check(&["delete", "--prefix", "k1"], "10000\n");
+    let (count, stderr, code) = ios(&cluster, &["delete", "--prefix", "k1"]);
+    assert!(count == "10000\n" && stderr.ends_with(" --deleted --prefix=k1\n") && code == 0, "{count}{stderr}");
     check(&["count"], "90000\n");
     check(&["delete", "--prefix", "x"], "0\n");
     let (_, stderr, code) = ios(&cluster, &["delete", "--prefix", ""]);
     assert!(stderr.contains("ios delete --all") && code == 2, "{stderr}");
-    check(&["delete", "--all"], "90000\n");
+    assert_eq!(cluster.ios(&["delete", "--all"]), "90000\n");
     check(&["ls"], "");
 }
 

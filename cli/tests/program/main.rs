@@ -56,4 +56,5 @@ mod store_commands;
 mod threads;
 mod tls;
 mod two_clusters;
+mod undo;
 mod watch;

@@ -37,9 +37,19 @@ fn rust_example_of_the_readme_runs() {
 
 #[test]
 fn store_page_transcripts_match() {
+    check_transcripts(STORE);
+}
+
+#[test]
+fn undo_transcripts_match() {
+    let (_, rest) = include_str!("../../../docs/insight.md").split_once("## Can I take that back?").unwrap();
+    check_transcripts(rest.split("\n## ").next().unwrap());
+}
+
+fn check_transcripts(page: &'static str) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let (script, expected) = script(&transcript(STORE));
+    let (script, expected) = script(&transcript(page));
     let mut shell = Command::new("sh");
     clean(&mut shell);
     let ios_folder = Path::new(IOS).parent().unwrap().display().to_string();

@@ -219,3 +219,19 @@ fn a_user_is_not_added_if_the_role_for_his_prefix_exists() {
     as_root(&cluster, &["role", "delete", "ada"]);
     as_root(&cluster, &add);
 }
+
+#[test]
+fn undo_and_the_list_of_locks_keep_to_the_keys_of_their_user() {
+    let (cluster, _) = protected(1);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "a/"]);
+    let run = |user, line: &[&str]| code_and_text(&mut command_of(&cluster, user, line));
+    let lease = run("ada", &["lease", "grant", "10m"]).1;
+    let locks = format!("put a/job/{0} '' --lease {0}; put secret/{0} '' --lease {0}", lease.trim());
+    as_root(&cluster, &["txn", &format!("put a/k 1; put secret 1; {locks}")]);
+    for (line, part) in [(&["lock", "ls"][..], "  ada  "), (&["undo", "2", "--yes"], "1 deleted")] {
+        let (code, refusal) = run("ada", line);
+        assert!(code == 4 && refusal.contains("add --prefix"), "{refusal}");
+        let (_, answer) = run("ada", &[line, &["--prefix", "a/"]].concat());
+        assert!(answer.contains(part) && !answer.contains("secret"), "{answer}");
+    }
+}

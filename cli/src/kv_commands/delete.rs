@@ -1,0 +1,84 @@
+//! `ios delete` with `--prefix`, `--all` or `--dry-run`.
+
+use super::{
+    arguments::{Delete, Selection},
+    lists::{self, delete_keys, print_number},
+};
+use crate::{
+    connection::Connection,
+    exit::{CommandError, Exit},
+    options::Global,
+    output::{is_unprintable, notice},
+    shell_commands::quoted,
+};
+use iosdb_core::{Revision, service::Access};
+use iosdb_store::{ExecutionError, Keys, Operation, Part, Range, Reply, encode_list};
+use std::os::unix::ffi::OsStrExt;
+
+/// The prefix to delete, or `None` for a single key.
+pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>, CommandError> {
+    match prefix.of(key.as_ref())? {
+        _ if *all => Ok(Some(b"")),
+        // An unset variable in a script gives an empty prefix, which must not wipe the whole store.
+        Some(b"") => {
+            let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
+            Err(CommandError::new(Exit::Usage, why))
+        }
+        prefix => Ok(prefix),
+    }
+}
+
+pub fn list(
+    connection: &mut Connection,
+    global: &Global,
+    Delete { key, .. }: &Delete,
+    prefix: Option<&[u8]>,
+) -> Result<Exit, CommandError> {
+    let (key, mut end) = (key.as_deref().unwrap_or_default().as_bytes(), Vec::new());
+    let keys = prefix.map_or(Keys::One(key), |prefix| Keys::with_prefix(prefix, b"", &mut end));
+    lists::list(connection, global, keys, &Selection { keys_only: true, ..Selection::default() })
+}
+
+pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
+    let (mut deleted, mut revisions) = (0, Vec::new());
+    let result = delete_keys(connection, Keys::with_prefix(prefix, b"", &mut Vec::new()), |count, revision| {
+        deleted += count;
+        revisions.extend((count > 0).then_some(revision));
+    });
+    let Some(command) = undo_command(prefix, &revisions) else {
+        return print_number(global, "deleted", prefix, 0, result?).map(|()| Exit::Ok);
+    };
+    let revision = result.map_err(|error| {
+        // `NotDone` would be wrong: some of the keys are already deleted.
+        let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
+        CommandError::new(
+            exit,
+            format!("{deleted} keys were deleted, then this failed: {error}\nto take those back: {command}"),
+        )
+    })?;
+    print_number(global, "deleted", prefix, deleted, revision)?;
+    // A large deletion can push its own beginning out of the history.
+    let probe = Range { at: revisions[0], part: Part::Keys, ..Range::new(Keys::One(prefix)) };
+    if revisions.len() > 1
+        && let Ok(answer) = connection.ask(Access::Read, encode_list(&[Operation::Range(probe)]).into())
+        && let Ok(Reply::Refused(ExecutionError::Compacted(oldest))) = Reply::decode(&answer.reply)
+    {
+        revisions.retain(|revision| *revision >= oldest);
+        let rest = undo_command(prefix, &revisions).map(|command| format!("; to take back the others: {command}"));
+        notice(format_args!("the deletions before revision {oldest} are compacted{}", rest.unwrap_or_default()));
+    } else {
+        notice(format_args!("to take this back: {command}"));
+    }
+    Ok(Exit::Ok)
+}
+
+fn undo_command(prefix: &[u8], revisions: &[Revision]) -> Option<String> {
+    let (first, last) = (revisions.first()?, revisions.last()?);
+    // Other clients may have written between two of the revisions.
+    let revisions = if first == last { first.to_string() } else { format!("{first}..{last} --deleted") };
+    Some(match str::from_utf8(prefix) {
+        Ok("") => format!("ios undo {revisions}"),
+        Ok(text) if !text.contains(is_unprintable) => format!("ios undo {revisions} --prefix={}", quoted(text)),
+        _ => format!("ios undo {revisions} --prefix=$'{}'", prefix.escape_ascii()),
+    })
+}

@@ -1,0 +1,184 @@
+//! `ios undo` and `ios revert`: read a [plan](iosdb_store::undo), show it, ask, and write it.
+//!
+//! The whole plan is read first. So the writes are those that were shown, and they do not need the history, which they
+//! may push out of the memory themselves.
+
+mod report;
+mod spool;
+
+use super::arguments::{Revert, Undo, UndoOptions};
+use crate::{
+    connection::{Answer, Connection},
+    exit::{CommandError, Exit},
+    login::is_denial,
+    options::Global,
+    output::notice,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Revision,
+    client::{Outcome, WhyNotDone},
+    message::Refusal,
+    service::Access,
+};
+use iosdb_store::{
+    ExecutionError, Keys, List, ReplyError,
+    undo::{Applier, Merge, Planner, Scope, Side},
+};
+use report::Report;
+use spool::Spool;
+use std::{
+    io::{self, IsTerminal},
+    os::unix::ffi::OsStrExt,
+};
+
+/// A request is given up after this many timeouts in a row.
+const ATTEMPTS_MAX: u32 = 6;
+
+pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
+    let Undo { revisions: (first, last), prefix, key, deleted, options } = arguments;
+    let mut end = Vec::new();
+    let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
+    let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
+    let scope = Scope { first: *first, last: *last, deletions_only: *deleted, with_leases: options.with_leases };
+    let plan = read_history(connection, Planner::new(keys, scope)).map_err(|mut error| {
+        if keys == Keys::ALL && is_denial(&error.message) {
+            error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
+        }
+        error
+    })?;
+    confirm_and_apply(connection, global, options, plan)
+}
+
+pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
+    let at = arguments.to.revision(connection)?;
+    if at == Revision(0) {
+        return Err(CommandError::new(Exit::Usage, "revisions begin at 1, which is the empty store"));
+    }
+    revert_from(connection, global, arguments, None, at)
+}
+
+/// Reverts to revision `at` of `source`, or of the cluster itself.
+pub fn revert_from(
+    connection: &mut Connection,
+    global: &Global,
+    Revert { prefix, all, options, .. }: &Revert,
+    source: Option<&mut Connection>,
+    at: Revision,
+) -> Result<Exit, CommandError> {
+    let (prefix, mut end) = (prefix.as_deref().unwrap_or_default().as_bytes(), Vec::new());
+    if prefix.is_empty() && !all {
+        return Err(CommandError::new(Exit::Usage, "an empty prefix matches every key; if you mean that, use --all"));
+    }
+    let keys = Keys::with_prefix(prefix, b"", &mut end);
+    let plan = match source {
+        Some(source) => read_source(connection, source, Merge::new(keys, at, options.with_leases))?,
+        None => read_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
+    };
+    confirm_and_apply(connection, global, options, plan)
+}
+
+fn read_history(connection: &mut Connection, mut planner: Planner) -> Result<Spool, CommandError> {
+    let mut plan = Spool::default();
+    while let Some(request) = planner.request() {
+        let answer = read(connection, &request, &plan)?;
+        plan.push(planner.on_reply(answer.revision, &answer.reply).map_err(|error| match error {
+            ReplyError::Refused(ExecutionError::Compacted(oldest)) => CommandError::new(
+                Exit::NotDone,
+                format!(
+                    "not done: the changes before revision {oldest} are compacted. To use a backup: \
+                     ios revert PREFIX --to TIME --archive TARGET"
+                ),
+            ),
+            error => error.into(),
+        })?)?;
+    }
+    Ok(plan)
+}
+
+fn read_source(cluster: &mut Connection, source: &mut Connection, mut merge: Merge) -> Result<Spool, CommandError> {
+    let mut plan = Spool::default();
+    while let Some((side, request)) = merge.request() {
+        let answer = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
+        plan.push(merge.on_reply(answer.revision, &answer.reply)?)?;
+    }
+    Ok(plan)
+}
+
+/// Repeats a read that has timed out, unless there is no work to lose yet.
+fn read(connection: &mut Connection, request: &Bytes, plan: &Spool) -> Result<Answer, CommandError> {
+    let mut failures = 0;
+    loop {
+        match connection.ask(Access::Read, request.clone()).map_err(CommandError::into_preparation_error) {
+            Err(error) if error.exit == Exit::Unreachable && !plan.is_empty() => count_failure(&mut failures, error)?,
+            result => return result,
+        }
+    }
+}
+
+fn count_failure(failures: &mut u32, error: CommandError) -> Result<(), CommandError> {
+    *failures += 1;
+    if *failures == ATTEMPTS_MAX {
+        return Err(error);
+    }
+    notice(format_args!("ios: {error}; trying again"));
+    Ok(())
+}
+
+fn confirm_and_apply(
+    connection: &mut Connection,
+    global: &Global,
+    options: &UndoOptions,
+    plan: Spool,
+) -> Result<Exit, CommandError> {
+    let mut report = Report::new(global, options);
+    for page in plan.pages() {
+        report.add_planned(List::new(&page?).items())?;
+    }
+    let has_writes = report.end_plan()?;
+    if has_writes && !options.dry_run {
+        if !options.yes {
+            confirm()?;
+        }
+        report.begin_writing();
+        for page in plan.pages() {
+            let page = page.map_err(|error| report.interrupted(error))?;
+            let applier = apply(connection, global, &page).map_err(|error| report.interrupted(error))?;
+            report.add_applied(List::new(&page).items(), &applier)?;
+        }
+    }
+    report.end()
+}
+
+fn confirm() -> Result<(), CommandError> {
+    if !io::stdin().is_terminal() {
+        return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without a question"));
+    }
+    notice("Write this? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| CommandError::system("read the answer", error))?;
+    match &*answer.trim().to_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CommandError::new(Exit::NotDone, "not done")),
+    }
+}
+
+fn apply(connection: &mut Connection, global: &Global, page: &Bytes) -> Result<Applier, CommandError> {
+    let (mut applier, mut failures) = (Applier::new(page), 0);
+    while let Some((access, request)) = applier.request() {
+        let outcome = connection.client.call(access, request, global.timeout);
+        match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
+            Outcome::Done { revision, reply } => {
+                failures = 0;
+                applier.on_reply(revision, &reply)?;
+            }
+            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::TooLarge { .. }) } => applier.on_too_large(),
+            Outcome::NotDone { why: why @ WhyNotDone::Deadline { .. } } => {
+                count_failure(&mut failures, CommandError::not_done(&why))?;
+            }
+            Outcome::NotDone { why } => return Err(CommandError::not_done(&why)),
+            Outcome::Unknown { why } => count_failure(&mut failures, CommandError::unknown(&why))?,
+        }
+    }
+    Ok(applier)
+}

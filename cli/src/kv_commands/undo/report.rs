@@ -1,0 +1,131 @@
+//! Prints a plan, and what became of it. In JSON, each step is a line, and the last line has the totals.
+
+use crate::{
+    exit::{CommandError, Exit},
+    kv_commands::{arguments::UndoOptions, insert_bytes, text},
+    options::{Format, Global},
+    output::{data, line, notice},
+};
+use indicatif::ProgressBar;
+use iosdb_core::Revision;
+use iosdb_store::undo::{Action, Applier, Counts, REPLACED_BYTES_MAX, Step};
+use serde_json::{Map, Value, json};
+
+/// The number of writes that are shown as text without `--dry-run`. Keys that are left alone are always shown.
+const SHOWN_WRITES_MAX: u64 = 20;
+/// Less than a step has of the replaced value, so that a longer value can be recognized.
+const SHOWN_BYTES_MAX: usize = REPLACED_BYTES_MAX / 2;
+
+pub struct Report {
+    is_json: bool,
+    is_dry_run: bool,
+    /// Those of the plan, until writing begins.
+    counts: Counts,
+    has_leased_keys: bool,
+    revision: Option<Revision>,
+    /// Set when writing begins.
+    progress: Option<ProgressBar>,
+}
+
+impl Report {
+    pub fn new(global: &Global, options: &UndoOptions) -> Self {
+        let (is_json, is_dry_run) = (global.output == Some(Format::Json), options.dry_run);
+        Self { is_json, is_dry_run, counts: Counts::default(), has_leased_keys: false, revision: None, progress: None }
+    }
+
+    fn shows_all_writes(&self) -> bool {
+        self.is_json || self.is_dry_run || self.counts.written() <= SHOWN_WRITES_MAX
+    }
+
+    pub fn add_planned<'a>(&mut self, steps: impl Iterator<Item = Step<'a>>) -> Result<(), CommandError> {
+        let mut lines = String::new();
+        for step in steps {
+            self.counts.add(step.action);
+            self.has_leased_keys |= step.action == Action::Leased;
+            if !step.action.writes() || self.shows_all_writes() {
+                lines += &self.format(step);
+            }
+        }
+        data(lines.as_bytes())
+    }
+
+    /// Returns whether the plan writes anything.
+    pub fn end_plan(&self) -> Result<bool, CommandError> {
+        let counts @ Counts { restored, deleted, .. } = self.counts;
+        if !self.shows_all_writes() {
+            line(format_args!("and {} more; --dry-run lists all", counts.written() - SHOWN_WRITES_MAX))?;
+        }
+        if !self.is_json {
+            line(format_args!("{restored} to restore, {deleted} to delete, {} to leave alone", counts.left_alone()))?;
+        }
+        if self.has_leased_keys {
+            notice("--with-leases includes the keys whose lease still exists");
+        }
+        Ok(counts.written() > 0)
+    }
+
+    pub fn begin_writing(&mut self) {
+        self.progress = Some(ProgressBar::new(std::mem::take(&mut self.counts).written()));
+    }
+
+    /// Prints the steps of a page that did not go as planned.
+    pub fn add_applied<'a>(
+        &mut self,
+        planned: impl Iterator<Item = Step<'a>>,
+        applier: &Applier,
+    ) -> Result<(), CommandError> {
+        let mut lines = String::new();
+        for (planned, step) in planned.zip(applier.steps()) {
+            self.counts.add(step.action);
+            if step.action != planned.action {
+                lines += &self.format(step);
+            }
+        }
+        self.revision = applier.revision().or(self.revision);
+        let progress = self.progress.as_ref().expect("writing has begun");
+        progress.set_position(self.counts.written());
+        progress.suspend(|| data(lines.as_bytes()))
+    }
+
+    pub fn interrupted(&self, error: CommandError) -> CommandError {
+        // `NotDone` would be wrong: an earlier request may have written keys.
+        let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
+        CommandError::new(exit, format!("{error}. Some keys may be written; the same command writes the others"))
+    }
+
+    pub fn end(self) -> Result<Exit, CommandError> {
+        let Counts { restored, deleted, conflicts, leased, too_large } = self.counts;
+        let left_alone = self.counts.left_alone();
+        self.progress.iter().for_each(ProgressBar::finish_and_clear);
+        if self.is_json {
+            line(json!({
+                "dry_run": self.is_dry_run, "restored": restored, "deleted": deleted, "conflicts": conflicts,
+                "leased": leased, "too_large": too_large, "revision": self.revision.map(|it| it.0),
+            }))?;
+        } else if self.progress.is_some() {
+            let at = self.revision.map_or(String::new(), |revision| format!("; now at revision {revision}"));
+            line(format_args!("{restored} restored, {deleted} deleted, {left_alone} left alone{at}"))?;
+        }
+        Ok(if left_alone > 0 { Exit::False } else { Exit::Ok })
+    }
+
+    fn format(&self, Step { key, action, wanted, replaced, .. }: Step<'_>) -> String {
+        let wanted = wanted.map(|content| content.value);
+        if self.is_json {
+            let mut object = Map::from_iter([("action".to_owned(), action.name().into())]);
+            insert_bytes(&mut object, "key", key);
+            wanted.into_iter().for_each(|value| insert_bytes(&mut object, "value", value));
+            return format!("{}\n", Value::Object(object));
+        }
+        match action.obstacle() {
+            Some(why) => format!("leave    {}: {why}\n", text(key)),
+            None => format!("{:<8} {}: {} -> {}\n", action.name(), text(key), excerpt(replaced), excerpt(wanted)),
+        }
+    }
+}
+
+fn excerpt(value: Option<&[u8]>) -> String {
+    let Some(value) = value else { return "absent".to_owned() };
+    let (start, rest) = value.split_at(value.len().min(SHOWN_BYTES_MAX));
+    format!("{:?}{}", String::from_utf8_lossy(start), if rest.is_empty() { "" } else { "..." })
+}

@@ -1,0 +1,59 @@
+//! The pages of a plan: the first ones in memory, the others in a temporary file without a name.
+
+use crate::{exit::CommandError, temp_dir};
+use bytes::Bytes;
+use iosdb_store::undo::BATCH_BYTES_MAX;
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::FileExt,
+};
+
+/// A small plan needs no writable directory.
+const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Default)]
+pub struct Spool {
+    total_bytes: usize,
+    in_memory: Vec<Bytes>,
+    file: Option<File>,
+    /// The length of each page in the file.
+    lengths: Vec<usize>,
+}
+
+impl Spool {
+    pub fn is_empty(&self) -> bool {
+        self.total_bytes == 0
+    }
+
+    pub fn push(&mut self, page: Bytes) -> Result<(), CommandError> {
+        self.total_bytes += page.len();
+        if self.total_bytes <= MEMORY_BYTES_MAX {
+            let short = self.in_memory.pop_if(|last| last.len() < BATCH_BYTES_MAX).unwrap_or_default();
+            self.in_memory.push([short, page].concat().into());
+            return Ok(());
+        }
+        let to_error = |error| CommandError::system("save the plan in $TMPDIR", error);
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => {
+                let directory = temp_dir::create(&std::env::temp_dir(), "ios-undo")?;
+                let file = File::create_new(directory.join("plan"));
+                self.file.insert(fs::remove_dir_all(directory).and(file).map_err(to_error)?)
+            }
+        };
+        self.lengths.push(page.len());
+        file.write_all(&page).map_err(to_error)
+    }
+
+    pub fn pages(&self) -> impl Iterator<Item = Result<Bytes, CommandError>> {
+        let mut offset = 0;
+        let saved = self.lengths.iter().map(move |length| {
+            let (file, mut page) = (self.file.as_ref().expect("a page was saved"), vec![0; *length]);
+            file.read_exact_at(&mut page, offset).map_err(|error| CommandError::system("read the plan", error))?;
+            offset += *length as u64;
+            Ok(page.into())
+        });
+        self.in_memory.iter().cloned().map(Ok).chain(saved)
+    }
+}

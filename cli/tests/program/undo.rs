@@ -1,0 +1,112 @@
+//! `ios undo`, `ios revert` and `ios lock ls` against real members, and the same over HTTP.
+
+use crate::fixture::{Cluster, IOS, clean, code_and_text, http::ask, undo::delete_and_undo_with_a_failover};
+use serde_json::{Value, json};
+
+fn cluster_after(lines: &[&str]) -> Cluster {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    lines.iter().for_each(|line| _ = cluster.ios(&["txn", line]));
+    cluster
+}
+
+#[track_caller]
+fn check(cluster: &Cluster, line: &str, expected_code: i32, part: &str) {
+    let (code, text) = code_and_text(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
+    assert!(code == expected_code && text.contains(part), "{line}: {code}, {text}");
+}
+
+fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
+    let (request, agent) = (format!("POST /v3/{path}"), "User-Agent: scheduler\r\n");
+    serde_json::from_slice(&ask(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).2).unwrap()
+}
+
+#[test]
+fn many_keys_come_back_through_a_failover_and_a_compaction() {
+    delete_and_undo_with_a_failover(12_000, 8);
+}
+
+#[test]
+fn large_values_come_back_through_a_failover_and_a_compaction() {
+    delete_and_undo_with_a_failover(8, 1_500_000);
+}
+
+#[test]
+fn nothing_is_written_without_consent_and_errors_say_what_helps() {
+    let cluster = cluster_after(&["put a 1; put b 1", "put a 2; put b 2"]);
+    for (line, code, part) in [
+        ("undo 3", 4, "add --yes"),
+        ("undo 3 --dry-run --yes --json", 0, r#"{"action":"restore","key":"a","value":"1"}"#),
+        ("delete a --dry-run", 0, "a\n"),
+        ("delete --all --dry-run", 0, "a\nb\n"),
+        ("revert  --to 2 --yes", 2, "--all"),
+        ("undo 3..2", 2, "17..20"),
+        ("undo 4", 4, "the current one is 3"),
+        ("revert a --to 4", 4, "the current one is 3"),
+        ("cas a 1 3 --show-revision", 3, "no key has changed"),
+        ("get a --show-revision", 2, "only to commands that change keys"),
+        ("undo 3 --key a --yes", 0, "1 restored, 0 deleted, 0 left alone; now at revision 4"),
+        ("revert b --to 1h --dry-run", 0, "0 to restore, 1 to delete"),
+        ("compact 4", 0, "OK"),
+        ("undo 3", 4, "before revision 4 are compacted"),
+        ("ls", 0, "a, 1\nb, 2\n"),
+    ] {
+        check(&cluster, line, code, part);
+    }
+}
+
+#[test]
+fn a_deletion_that_outgrows_the_history_says_what_can_be_taken_back() {
+    let cluster = cluster_after(&[&(0..1001).map(|key| format!("put k{key} v")).collect::<Vec<_>>().join("; ")]);
+    cluster.ios(&["cluster", "set", "history_bytes=1000"]);
+    check(&cluster, "delete --prefix k", 0, "are compacted; to take back the others: ios undo 4 --prefix=k\n");
+}
+
+#[test]
+fn http_previews_and_overwrites_nothing_after_the_preview() {
+    let cluster = cluster_after(&["put k1 1; put k2 1; put z 1", "delete --prefix k; put k3 2; delete z"]);
+    let preview = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "dry_run": true}));
+    assert_eq!([&preview["restored"], &preview["deleted"], &preview["last_revision"]], ["2", "1", "3"]);
+    cluster.ios(&["put", "k2", "new"]);
+    let done = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "last_revision": 3}));
+    assert_eq!([&done["restored"], &done["steps"][1]["action"], &done["revision"]], ["1", "conflict", "5"]);
+    let rest = post(&cluster, "ios/undo", json!({"revision": 3, "cursor": "eQ=="}));
+    assert!(rest["restored"] == "1" && rest["conflicts"].is_null(), "{rest}");
+    for path in ["ios/undo", "ios/revert"] {
+        assert_eq!(post(&cluster, path, json!({}))["code"], 3);
+    }
+    assert_eq!(cluster.ios(&["ls"]), "k1, 1\nk2, new\nz, 1\n");
+}
+
+#[test]
+fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
+    let cluster = cluster_after(&[]);
+    (1..=3).for_each(|id| _ = post(&cluster, "lease/grant", json!({"ID": id, "TTL": 600})));
+    post(&cluster, "lock/lock", json!({"name": "YS9i", "lease": 1}));
+    post(&cluster, "election/campaign", json!({"name": "ZQ==", "value": "bWU=", "lease": 2}));
+    for (key, lease) in [("a/2", "2"), ("s/3-of-2", "3"), ("s/2-of-2", "2"), ("s/1-of-2", "1"), ("data/1", "3")] {
+        cluster.ios(&["put", key, "", "--lease", lease]);
+    }
+    let listed = cluster.ios(&["lock", "ls", "-o", "simple"]);
+    let cells = |row: &str| [0, 1, 2, 6, 8, 10].map(|column| row.split(", ").nth(column).unwrap()).join(" ");
+    let expected = [
+        "a lock waits scheduler 4 ",
+        "a/b lock holds scheduler 2 ",
+        "e election holds scheduler 3 me",
+        "s semaphore(2) holds scheduler 5 ",
+        "s semaphore(2) holds scheduler 6 ",
+        "s semaphore(2) waits scheduler 7 ",
+    ];
+    assert_eq!(listed.lines().map(cells).collect::<Vec<_>>(), expected);
+    let lock = &post(&cluster, "ios/locks", json!({"prefix": "cw=="}))["locks"][0];
+    assert_eq!([&lock["holders"][0]["lease"], &lock["waiters"][0]["token"], &lock["waiter_count"]], ["3", "7", "1"]);
+    let page = post(&cluster, "ios/leases", json!({"cursor": 2, "limit": 1}));
+    assert_eq!([&page["leases"][0]["key_count"], &page["leases"][0]["ttl_ms"], &page["cursor"]], ["3", "600000", "3"]);
+
+    check(&cluster, "undo 8", 3, "data/1: it has or had a lease");
+    check(&cluster, "revert --all --to 1 --with-leases --yes", 3, "0 restored, 1 deleted, 6 left alone");
+    let mut named_ls = std::process::Command::new(IOS);
+    clean(&mut named_ls);
+    named_ls.env("IOS_CONFIG", cluster.config()).args(["lock", "ls", "--", "echo", "held"]);
+    assert_eq!(code_and_text(&mut named_ls), (0, "held\n".to_owned()));
+}
