@@ -73,7 +73,11 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::Leases { leases, more } => {
             json!({"leases": leases.items().map(|lease| lease.to_string()).collect::<Vec<_>>(), "more": more})
         }
-        OperationReply::Done | OperationReply::Sizes(_) | OperationReply::Auth(_) | OperationReply::Changes(_) => {
+        OperationReply::Done
+        | OperationReply::Sizes(_)
+        | OperationReply::Auth(_)
+        | OperationReply::Stream(_)
+        | OperationReply::Changes(_) => {
             json!({})
         }
     }

@@ -23,7 +23,8 @@ pub use peer::{
     Promise, PromiseEntry, Unknown,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Host, Launch, Refusals, Report, Role, Status, Storage, Usage, Utilization,
+    Alarm, AlarmKind, Certificate, Host, LastBackup, Launch, Refusals, Report, Role, Status, Storage, Usage,
+    Utilization, extended_report,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};
 pub use survey::{SurveyMessage, Topic};

@@ -3,6 +3,7 @@
 use crate::{
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Span, Time},
+    unix_time::UnixTime,
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
@@ -123,6 +124,47 @@ pub struct Usage {
     pub leases: u64,
     /// The alarms that operators have raised.
     pub alarms: Vec<Alarm>,
+    /// Only [`extended_report`] encodes it.
+    #[serde(skip)]
+    pub backup: Option<LastBackup>,
+}
+
+/// What the last program that took a backup has told the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LastBackup {
+    /// Unknown if a follower has not stored anything yet.
+    pub time: UnixTime,
+    pub overdue_at: Option<UnixTime>,
+}
+
+/// Encodes a report at the end of a message, followed by its [`LastBackup`] if it has one. A cluster with older members
+/// has none, so old and new programs read the reports of each other during an upgrade.
+pub mod extended_report {
+    use super::{Deserialize, LastBackup, Report, Serialize};
+    use core::borrow::Borrow;
+    use serde::{Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
+        let report: &Report = report.borrow();
+        match report.usage.backup {
+            Some(backup) => (report, backup).serialize(serializer),
+            None => report.serialize(serializer),
+        }
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, R: From<Report>>(deserializer: D) -> Result<R, D::Error> {
+        let (mut report, Extension(backup)): (Report, _) = Deserialize::deserialize(deserializer)?;
+        report.usage.backup = backup;
+        Ok(report.into())
+    }
+
+    struct Extension(Option<LastBackup>);
+
+    impl<'de> Deserialize<'de> for Extension {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            Ok(Self(LastBackup::deserialize(deserializer).ok()))
+        }
+    }
 }
 
 /// An alarm of etcd's API. An alarm that an operator raises is replicated, and stays until an operator clears it.

@@ -3,7 +3,7 @@
 //! A snapshot also contains the store's history and the cached replies of sessions. Both may be far larger than the
 //! state, and may hold values that were deleted on purpose.
 
-use crate::store;
+use crate::{store, stream::Point};
 use alloc::vec::Vec;
 use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 
@@ -17,6 +17,7 @@ pub struct BackupFilter {
     has_head: bool,
     /// Whether the service is the store. Known from the service's first part.
     is_store: Option<bool>,
+    point: Option<Point>,
 }
 
 impl BackupFilter {
@@ -34,6 +35,7 @@ impl BackupFilter {
                 || match classify_snapshot_part(part) {
                     SnapshotPart::Session => false,
                     SnapshotPart::Service(part) => {
+                        self.point = self.point.or_else(|| store::point_in(part));
                         !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
                     }
                     SnapshotPart::Other => true,
@@ -45,6 +47,11 @@ impl BackupFilter {
         }
         self.stream.drain(..consumed);
         Ok(kept)
+    }
+
+    /// The place of the snapshot in the stream of changes. One of the first parts says it, if the store is followed.
+    pub fn point(&self) -> Option<Point> {
+        self.point
     }
 
     /// Returns the end of the backup's stream: a part of length 0.

@@ -34,6 +34,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod archive;
 pub mod auth;
 #[cfg(feature = "files")]
 pub mod files;
@@ -52,6 +53,7 @@ mod request;
 mod sizes;
 mod store;
 mod summary;
+mod stream;
 mod watch;
 
 pub use author::{Author, ProgramName, Stamp};

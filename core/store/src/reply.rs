@@ -20,6 +20,7 @@
 //!          18  page                                            steps of an undo
 //!          19  page                                            leases, or the keys of locks
 //!          20  page                                            sizes
+//!          1c  page                                            a page of the stream of changes
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
@@ -30,6 +31,7 @@ use super::{
     codec::{Codec, Cursor, List, push_bytes, push_tagged, push_words},
     limits::WorkLimits,
     locks::LeasePage,
+    stream::Page,
     undo::PlanPage,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -136,6 +138,7 @@ pub enum OperationReply<'a> {
     UndoPlan(PlanPage<'a>),
     /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
+    Stream(Page<'a>),
     Auth(AuthReply),
     Changes(ChangePage<'a>),
 }
@@ -349,6 +352,7 @@ const CHANGES: u8 = 13;
 const UNDO_PLAN: u8 = 24;
 const LEASE_PAGE: u8 = 25;
 const SIZES: u8 = 32;
+const STREAM: u8 = 28;
 
 impl<'a> Reply<'a> {
     /// Whether these bytes are a [`Reply::Refused`], without decoding them.
@@ -444,6 +448,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
         LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
         CHANGES => OperationReply::Changes(ChangePage::decode(from)?),
         SIZES => OperationReply::Sizes(Codec::decode(from)?),
+        STREAM => OperationReply::Stream(Page::decode(from)?),
         DONE => OperationReply::Done,
         AUTH => OperationReply::Auth(AuthReply::decode(from)?),
         _ => return None,
@@ -574,6 +579,11 @@ impl<'a> Writer<'a> {
     pub fn granted(&mut self, lease: LeaseId, ttl: Span) {
         self.out.push(GRANTED);
         push_words(self.out, [lease.0, ttl.0]);
+    }
+
+    pub fn stream(&mut self, page: &Page<'_>) {
+        self.out.push(STREAM);
+        page.encode(self.out);
     }
 
     pub fn auth(&mut self, result: Result<AuthReply, AuthError>) {

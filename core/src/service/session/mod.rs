@@ -383,6 +383,11 @@ impl<S: Service> Machine<S> {
         &self.service
     }
 
+    /// For a restore that adds later changes to the state of a backup. A node never lends its own machine.
+    pub fn service_mut(&mut self) -> &mut S {
+        &mut self.service
+    }
+
     /// See [`Service::free_garbage`].
     pub(crate) fn free_garbage(&mut self) {
         self.service.free_garbage();

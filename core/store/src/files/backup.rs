@@ -10,7 +10,7 @@
 //! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a truncated or corrupt file is
 //! rejected.
 
-use crate::BackupFilter;
+use crate::{BackupFilter, stream::Point};
 use alloc::{
     borrow::ToOwned,
     format,
@@ -97,6 +97,11 @@ impl Encoder {
     /// Encodes the next block of the snapshot. Returns the next bytes of the file, which may be empty.
     pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.filter.feed(block).inspect(|bytes| self.checksum.add(bytes))
+    }
+
+    /// See [`BackupFilter::point`].
+    pub fn point(&self) -> Option<Point> {
+        self.filter.point()
     }
 
     /// Returns the last bytes of the file.

@@ -24,6 +24,7 @@
 //!            18  query                                       plan an undo
 //!            19  query                                       describe leases, or the keys of locks
 //!            20  query                                       measure sizes
+//!            1c  kind u8  u64*                               a request about backups
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -36,6 +37,7 @@ use crate::{
     auth::AuthRequest,
     codec::{Codec, Cursor, List, push_bytes, push_numbers, push_tagged, push_words},
     locks::LeaseQuery,
+    stream::BackupRequest,
     undo::PlanQuery,
 };
 use alloc::vec::Vec;
@@ -124,6 +126,8 @@ pub enum Operation<'a> {
     },
     /// Reads or changes users, roles or tokens. The revision does not change.
     Auth(AuthRequest<'a>),
+    /// Reads the stream of changes, or reports a backup. The revision does not change.
+    Backup(BackupRequest),
     /// Returns a page of the history.
     Changes(ChangeQuery<'a>),
     /// Returns the revision of the state at this time of day.
@@ -164,7 +168,7 @@ impl<'a> Operation<'a> {
     /// Whether programs below [`iosdb_core::INSIGHT_LEVEL`] cannot decode the first operation of `request`.
     #[inline]
     pub(crate) fn needs_insight_level(request: &[u8]) -> bool {
-        matches!(request.first(), Some(&(CHANGES | REVISION_AT | PLAN_UNDO | DESCRIBE_LEASES)))
+        matches!(request.first(), Some(&(CHANGES | REVISION_AT | PLAN_UNDO | DESCRIBE_LEASES | BACKUP)))
     }
 
     /// Whether the first operation of `request` is [`Operation::Sizes`].
@@ -184,6 +188,7 @@ impl<'a> Operation<'a> {
             Operation::Sizes(_) => false,
             Operation::DescribeLeases(_) | Operation::PlanUndo(_) => false,
             Operation::Auth(request) => request.writes(),
+            Operation::Backup(BackupRequest::Read { .. }) => false,
             _ => true,
         }
     }
@@ -217,6 +222,7 @@ impl<'a> Operation<'a> {
             Operation::AllowLarge => "permission to be large",
             Operation::Alarm { .. } => "change of an alarm",
             Operation::Auth(_) => "request about users",
+            Operation::Backup(_) => "request about backups",
             Operation::Changes(_) => "read of the history",
             Operation::RevisionAt { .. } => "search for a time",
         }
@@ -251,7 +257,7 @@ impl<'a> Operation<'a> {
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
             Operation::DescribeLeases(_) | Operation::PlanUndo(_) => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
-            Compact { .. } | RaiseRevision { .. } | Alarm { .. } | Auth(_) => None,
+            Compact { .. } | RaiseRevision { .. } | Alarm { .. } | Auth(_) | Operation::Backup(_) => None,
             Operation::Changes(_) | Operation::RevisionAt { .. } => None,
         }
     }
@@ -282,6 +288,7 @@ impl<'a> Operation<'a> {
                 | Compact { .. }
                 | RaiseRevision { .. }
                 | Alarm { .. }
+                | Operation::Backup(_)
                 | Auth(_)
                 | Operation::Changes(_)
                 | Operation::RevisionAt { .. }
@@ -318,6 +325,7 @@ const REVISION_AT: u8 = 19;
 const PLAN_UNDO: u8 = 24;
 const DESCRIBE_LEASES: u8 = 25;
 const SIZES: u8 = 32;
+const BACKUP: u8 = 28;
 
 mod delete_flags {
     pub const LIMIT: u8 = 1;
@@ -383,6 +391,7 @@ impl<'a> Codec<'a> for Operation<'a> {
                 out.push(AUTH);
                 request.encode(out);
             }
+            Operation::Backup(request) => push_tagged(out, BACKUP, &request),
             Operation::Alarm { alarm, is_active } => {
                 out.push(ALARM);
                 alarm.encode(out);
@@ -425,6 +434,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             REVISION_AT => Operation::RevisionAt { time: UnixTime(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
             ALLOW_LARGE => Operation::AllowLarge,
+            BACKUP => Operation::Backup(BackupRequest::decode(from)?),
             AUTH => Operation::Auth(AuthRequest::decode(from)?),
             ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
             _ => return None,

@@ -49,6 +49,9 @@ pub(super) struct Authors {
     /// The rows without holders, by their last change.
     idle: BTreeSet<(Revision, AuthorId)>,
     rows_by_tenant: Shares,
+    /// The removed rows that compacted changes in memory may name, by id and last change. They differ between members.
+    retired: BTreeMap<(AuthorId, Revision), Vec<u8>>,
+    retired_by_age: BTreeSet<(Revision, AuthorId)>,
     /// The name that was looked up last, and its id if it has a row. Requests of one client often follow each other.
     recent: (Vec<u8>, Option<AuthorId>),
 }
@@ -83,6 +86,28 @@ impl Authors {
         match id {
             LEASE_EXPIRY => Author::LeaseExpiry,
             _ => self.names.get(&id).map_or(Author::Unknown, |name| author_of(name)),
+        }
+    }
+
+    /// Identifies the row that `id` meant in a change of this revision, which may be compacted.
+    #[inline]
+    pub fn row_at(&self, id: AuthorId, revision: Revision) -> (AuthorId, Revision) {
+        let current = (id, Revision(u64::MAX));
+        self.retired.range((id, revision)..current).next().map_or(current, |(row, _)| *row)
+    }
+
+    pub fn get_row(&self, row: (AuthorId, Revision)) -> Author<'_> {
+        self.retired.get(&row).map_or_else(|| self.get(row.0), |name| author_of(name))
+    }
+
+    #[inline]
+    pub fn free_retired(&mut self, oldest_in_memory: Revision) {
+        // A part of the revision before may still be in memory.
+        while let Some(&(last_change, id)) = self.retired_by_age.first()
+            && last_change.next() < oldest_in_memory
+        {
+            self.retired_by_age.pop_first();
+            self.retired.remove(&(id, last_change));
         }
     }
 
@@ -170,6 +195,8 @@ impl Authors {
             self.rows_by_tenant.subtract(tenant_of(&name), 1);
             self.ids.remove(&name);
             self.free.insert(id);
+            self.retired.insert((id, last_change), name);
+            self.retired_by_age.insert((last_change, id));
             self.recent.1 = None;
         }
     }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, Stamp, reply::Writer,
-    request::RAISED_REVISION_MAX, watch::deletion_bytes,
+    request::RAISED_REVISION_MAX, stream::StreamChange, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
@@ -50,7 +50,7 @@ impl Store {
     }
 
     /// If any key has changed since `start`, advances the store to `revision` and trims the history.
-    fn end_changes(&mut self, start: Position, revision: Revision) {
+    pub(super) fn end_changes(&mut self, start: Position, revision: Revision) {
         if self.history.end() != start {
             self.revision = revision;
             self.count_authors(start);
@@ -58,6 +58,7 @@ impl Store {
         }
         self.stamps.authors.collect(self.history.compacted());
         self.history.free(self.compacted_bytes_max());
+        self.stamps.authors.free_retired(self.history.oldest_in_memory());
     }
 
     fn run(
@@ -106,13 +107,7 @@ impl Store {
                     self.history.compact(revision);
                     writer.done();
                 }
-                Operation::RaiseRevision { revision } if revision > RAISED_REVISION_MAX => {
-                    return Err(ExecutionError::Malformed);
-                }
-                Operation::RaiseRevision { revision } => {
-                    self.revision = self.revision.max(revision);
-                    writer.done();
-                }
+                Operation::RaiseRevision { revision } => self.raise_revision(revision).map(|()| writer.done())?,
                 Operation::AllowRewrites => {
                     execution.may_rewrite = true;
                     writer.done();
@@ -129,9 +124,21 @@ impl Store {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
                 }
+                Operation::Backup(request) => self.execute_backup(request, writer)?,
                 Operation::Auth(request) => self.manage_users(execution.at, request, writer)?,
                 read => self.read(read, Pagination::Forbidden, writer)?,
             }
+        }
+        Ok(())
+    }
+
+    fn raise_revision(&mut self, revision: Revision) -> Result<(), ExecutionError> {
+        if revision > RAISED_REVISION_MAX {
+            return Err(ExecutionError::Malformed);
+        }
+        if revision > self.revision {
+            self.record(StreamChange::RaiseRevision, revision);
+            self.revision = revision;
         }
         Ok(())
     }
@@ -296,7 +303,11 @@ impl Store {
         if !self.users.is_available() {
             return Err(ExecutionError::Malformed);
         }
+        let before = self.users.status;
         writer.auth(self.users.execute(request, at));
+        if self.users.status != before {
+            self.record(StreamChange::Auth(request), self.revision);
+        }
         self.count_new_quotas();
         Ok(())
     }
@@ -319,6 +330,8 @@ impl Store {
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         self.users.own(lease, execution.at.caller);
         self.stamps.set_grant(lease, Some(self.stamps.current()));
+        let (owner, id_counter) = (self.users.identify(execution.at.caller).ok().flatten(), self.leases.id_counter);
+        self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
         writer.granted(lease, ttl);
         Ok(())
     }
@@ -354,6 +367,7 @@ impl Store {
         self.users.set_owner(lease, None);
         self.stamps.set_grant(lease, None);
         let count = keys.len();
+        self.record(StreamChange::EndLease { lease }, if count == 0 { self.revision } else { revision });
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");
             self.history.push(revision, key, Some(entry), true, self.stamps.current());

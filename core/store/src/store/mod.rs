@@ -18,12 +18,14 @@ mod restore;
 mod sizes;
 mod snapshot;
 mod stamps;
+mod stream;
 mod table;
 mod undo;
 mod users;
 
 pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
+pub(crate) use stream::point_in;
 
 use crate::{
     Keys, List, Metadata, NEEDS_INSIGHT_LEVEL, Operation, Pair, Range, Watch, WorkLimits,
@@ -119,6 +121,7 @@ pub struct Store {
     alarms: BTreeSet<Alarm>,
     users: users::Users,
     stamps: Stamps,
+    stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
 }
 
@@ -181,6 +184,7 @@ impl Store {
             alarms: BTreeSet::new(),
             users: users::Users::default(),
             stamps: Stamps::new(&work_limits),
+            stream: stream::Stream::default(),
             snapshot_progress: None,
         }
     }
@@ -364,7 +368,7 @@ impl Service for Store {
     }
 
     fn query_cost(&self, request: &[u8]) -> usize {
-        if let Some(Operation::Changes(_)) = List::new(request).items().next() {
+        if let Some(Operation::Changes(_) | Operation::Backup(_)) = List::new(request).items().next() {
             return self.page_visits();
         }
         if Operation::is_size_query(request) {
@@ -439,6 +443,7 @@ impl Service for Store {
             keys: self.len() as u64,
             leases: self.leases.count() as u64,
             alarms: self.alarms.iter().copied().collect(),
+            backup: self.stream.last_backup(),
         }
     }
 
@@ -480,6 +485,7 @@ impl Service for Store {
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         let state = self.users.hash_with(state);
         let state = self.stamps.hash_with(state);
+        let state = self.stream.hash_with(state);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -502,6 +508,7 @@ impl Service for Store {
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
         self.users.audit(has_snapshot, |lease| self.leases.exists(lease))?;
         self.audit_quotas()?;
+        self.stream.audit(has_snapshot)?;
         self.audit_stamps(has_snapshot)?;
         self.history.audit(has_snapshot)
     }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
-    reply::Writer,
+    reply::Writer, stream::BackupRequest,
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
@@ -76,6 +76,7 @@ impl Store {
                 writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())
             }
+            Operation::Backup(BackupRequest::Read { position }) => self.read_stream(position, writer),
             Operation::Auth(request) => {
                 writer.auth(self.users.query(request, self.log_time));
                 Ok(())

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
+//! stream  30 and 31, if there ever was a request about backups: see [`super::stream`]
 //! users   40 to 46, if there ever was a user or role: see [`super::users`]
 //! stamps  20 to 22, if a batch had a time of day: the clock, the authors, and the stamps of leases
 //! lease   01  id  ttl  end                                                                  in the order of ids
@@ -17,6 +18,7 @@ use super::{
     key::Key,
     leases::{Expiry, TTL_MAX},
     stamps::{CLOCK, GRANT, Stamps},
+    stream,
 };
 use crate::{
     Metadata,
@@ -42,9 +44,9 @@ pub(crate) fn is_head(part: &[u8]) -> bool {
     part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
 }
 
-/// Whether a part belongs to the history.
+/// Whether a part belongs to the history, or is another past change.
 pub(crate) fn is_change(part: &[u8]) -> bool {
-    part.first() == Some(&CHANGE)
+    matches!(part.first(), Some(&(CHANGE | stream::ROW)))
 }
 
 /// The progress of a snapshot.
@@ -69,6 +71,7 @@ impl Store {
         self.leases.snapshot_begin();
         self.history.snapshot_begin();
         self.users.capture(true);
+        self.stream.capture(Some(self.stream_end()));
         self.stamps.capture(true);
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
@@ -88,7 +91,7 @@ impl Store {
             part.extend_from_slice(&head);
             return Captured::Taken;
         }
-        if let Some(captured) = self.users.snapshot_next(part) {
+        if let Some(captured) = self.stream.snapshot_next(part).or_else(|| self.users.snapshot_next(part)) {
             return captured;
         }
         if let Some(captured) = self.stamps.snapshot_next(part) {
@@ -132,6 +135,7 @@ impl Store {
         self.leases.snapshot_end();
         self.history.snapshot_end();
         self.users.capture(false);
+        self.stream.capture(None);
         self.stamps.capture(false);
     }
 
@@ -189,6 +193,7 @@ impl Store {
                 (is_valid && self.history.restore(change)).then_some(())
             }
             tag @ CLOCK..=GRANT => self.stamps.restore(tag, &mut part),
+            tag @ (stream::STATE | stream::ROW) => self.stream.restore(tag, &mut part),
             tag => self.users.restore(tag, part.rest()).map(|()| self.count_new_quotas()),
         }
     }

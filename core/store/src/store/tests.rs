@@ -102,6 +102,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
             page.changes.items().map(show).collect::<Vec<_>>().join(", ")
         }
         OperationReply::Done => String::from("done"),
+        OperationReply::Stream(page) => format!("{page:?}"),
         OperationReply::Auth(reply) => format!("{reply:?}"),
     }
 }

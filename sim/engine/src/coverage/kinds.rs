@@ -14,6 +14,7 @@ use iosdb_core::{
 };
 use iosdb_store::{
     ExecutionError, Keys, Measure, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,
+    archive::BackupRequest,
     auth::AuthRequest,
     recipes::{RecipeInput, Report},
 };
@@ -79,13 +80,14 @@ kinds! {
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
-        DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Auth Changes RevisionAt
+        DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Backup Auth Changes RevisionAt
     };
     // `RenewToken` is not a goal: a token is renewed only after minutes.
     AuthRequest<'_> {
         Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
     } never { RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl };
+    BackupRequest { Follow Read Report };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };
@@ -102,7 +104,7 @@ kinds! {
         WatchNoPuts WatchNoDeletes WatchStale ChangesNewestFirst ChangesCursor
     };
     OperationReply<'_> {
-        Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Done Auth Changes
+        Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Stream Done Auth Changes
         LeasePage UndoPlan
     };
     // A member refuses a malformed request before it is proposed.

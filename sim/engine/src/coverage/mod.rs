@@ -131,6 +131,14 @@ marks! {
     RebuiltWithLoss = "rebuilt_with_loss",
     /// A new cluster is restored from a backup of the run, or from its recovered state.
     BackupRestored = "backup_restored",
+    /// A state is restored from a base and at least two segments of an archive.
+    ArchiveReplayed = "archive_replayed",
+    /// The follower of an archive is outrun by a compaction, and a moment in the gap is refused.
+    ArchiveGap = "archive_gap",
+    /// The follower of an archive deletes an old object.
+    ArchivePruned = "archive_pruned",
+    /// A segment of a crashed follower is stored after its successor has started.
+    ArchiveLateSegment = "archive_late_segment",
     /// The members of a drill keep no journal.
     WithoutPersistence = "without_persistence",
     /// A member that was removed stops.

@@ -103,6 +103,7 @@ impl Coverage {
             | Operation::RaiseRevision { revision: _ }
             | Operation::AllowLarge
             | Operation::AllowRewrites => {}
+            Operation::Backup(request) => self.record_variant(&request),
             Operation::Auth(request) => self.record_variant(&request),
         }
     }

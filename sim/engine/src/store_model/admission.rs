@@ -92,6 +92,7 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         | Operation::RaiseRevision { .. }
         | Operation::AllowLarge
         | Operation::AllowRewrites => kind == AlarmKind::Corrupt,
+        Operation::Backup(_) => kind == AlarmKind::Corrupt && operation.writes(),
         Operation::Range(_)
         | Operation::Sizes(_)
         | Operation::PlanUndo(_)

@@ -124,6 +124,7 @@ impl<'a> Execution<'a> {
             }
             Operation::Compact { revision } => self.state.oldest = revision,
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
+            Operation::Backup(_) => unreachable!("only a drill follows its cluster, and the model sees no drill"),
             Operation::AllowRewrites => self.may_rewrite = true,
             Operation::AllowLarge => {
                 _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())

@@ -233,6 +233,7 @@ impl Rights<'_> {
             Operation::RevisionAt { .. } => true,
             Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
+            Operation::Backup(_) => self.include(Right::Backup),
             Operation::Alarm { .. } => self.include(Right::Operate),
             Operation::Auth(AuthRequest::Status) => true,
             Operation::Auth(AuthRequest::Check(right)) => self.include(right),

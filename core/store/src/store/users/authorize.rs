@@ -148,6 +148,7 @@ impl<'s> Check<'s> {
             Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
             Operation::Leases { from: _ } => self.reads(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
+            Operation::Backup(_) => self.has(Right::Backup),
             Operation::Alarm { .. } => self.has(Right::Operate),
             Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
             Operation::Auth(request) => self.manages(request),

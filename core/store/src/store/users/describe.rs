@@ -39,6 +39,7 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
     let text = match List::new(request).into_iter().next()?? {
         Operation::Auth(request) => describe_change(request)?,
+        Operation::Backup(crate::stream::BackupRequest::Follow) => "follow all changes".into(),
         Operation::Compact { revision } => format!("compact to revision {revision}"),
         Operation::RaiseRevision { revision } => format!("raise the revision to {revision}"),
         Operation::Alarm { alarm, is_active } => {

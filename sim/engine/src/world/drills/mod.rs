@@ -6,9 +6,10 @@
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
-//! Each drill draws its own options, such as lazy or eager seals. Every drill except the restore may also run without
-//! persistence.
+//! Each drill draws its own options, such as lazy or eager seals. Every drill that takes no backup may also run
+//! without persistence.
 
+mod archive;
 mod change;
 mod divergence;
 mod requests;
@@ -26,11 +27,11 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, Fault, Input, Node, NodeConfig, NodeId, NodeSet, NodeStep,
-    Options, Output, Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId, Span,
-    StepObserver,
+    Caller, Configuration, ConfigurationDraft, ConnectionId, Fault, Index, Input, Node, NodeConfig, NodeId, NodeSet,
+    NodeStep, Options, Output, Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId,
+    Span, StepObserver,
     audit::{self, AuditResult, Inconsistency},
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
+    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Role},
 };
 use iosdb_store::Operation;
 use std::collections::BTreeSet;
@@ -40,6 +41,7 @@ const RESTORE_PPM: u32 = 100_000;
 const CHANGE_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
+const ARCHIVE_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -71,6 +73,10 @@ impl World {
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
             let options = self.draw_options(&mut random);
             self.record_drill(Oracle::Requests, requests::run(options, &mut random));
+        }
+        if let Some(mut random) = draw(ARCHIVE_PPM, 28) {
+            let result = archive::run(&mut random, &mut self.outcome.marks);
+            self.record_drill(Oracle::Restore, result);
         }
     }
 
@@ -144,6 +150,7 @@ impl StepObserver for Observer {
 /// A cluster and its only client.
 struct Drill {
     cluster: RamCluster<AnyService, Observer>,
+    caller: Caller,
     /// The client's session, and its last sequence number.
     session: Option<(SessionId, Sequence)>,
     /// The wall-clock time on all machines, in nanoseconds since 1970.
@@ -154,7 +161,7 @@ impl Drill {
     /// A cluster with formatted disks, whose members are down.
     fn new(configuration: Configuration, options: Options) -> Self {
         let cluster = RamCluster::formatted(configuration, options, AnyService::default(), Observer::default());
-        Self { cluster, session: None, unix_ns: 0 }
+        Self { cluster, caller: users::certified(0), session: None, unix_ns: 0 }
     }
 
     fn is_durable(&self) -> bool {
@@ -200,7 +207,7 @@ impl Drill {
     /// Sends a request to the leader, as `root`.
     fn request(&mut self, body: impl Into<Body>) -> Result<ClientResponse, Inconsistency> {
         let leader = self.leader()?.status().node;
-        let response = self.cluster.request(leader, ClientRequest::new(1, body.into()).by(users::certified(0)));
+        let response = self.cluster.request(leader, ClientRequest::new(1, body.into()).by(self.caller.clone()));
         response.ok_or_else(|| Inconsistency("the leader does not answer".into()))
     }
 
@@ -219,6 +226,29 @@ impl Drill {
             ClientResponse::Written { revision, payload, .. } => Ok((revision, payload)),
             other => Err(Inconsistency(format!("a write is answered with {other}"))),
         }
+    }
+
+    /// The blocks and the index of a new snapshot of the leader.
+    fn copy_snapshot(&mut self) -> Result<(Vec<Bytes>, Index), Inconsistency> {
+        let above = self.leader()?.applied();
+        let deadline = self.cluster.now + self.cluster.options.election_timeout.times(ELECTION_TIMEOUTS_MAX);
+        let snapshot = loop {
+            if let ClientResponse::Snapshot { snapshot: Some(snapshot), .. } =
+                self.request(Admin::Snapshot { above })?
+            {
+                break snapshot;
+            }
+            audit::require(self.cluster.now < deadline, "the leader takes no snapshot")?;
+            self.cluster.run_for(POLL_INTERVAL);
+        };
+        let (DurableSnapshot { seal, .. }, mut blocks) = (*snapshot, Vec::new());
+        for number in 0..seal.blocks() {
+            match self.request(Admin::SnapshotBlock { seal, number })? {
+                ClientResponse::SnapshotBlock { payload, .. } => blocks.push(payload),
+                other => return Err(Inconsistency(format!("a request for a block is answered with {other}"))),
+            }
+        }
+        Ok((blocks, seal.index))
     }
 
     /// Audits the members that still run.

@@ -18,7 +18,7 @@ use iosdb_core::{
     ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span,
     audit::{self, AuditResult, Inconsistency},
     backup::{Restoration, RestoredLeases},
-    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
+    message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::Action,
     service::{Machine, Restorer, Service, StampFilter},
 };
@@ -43,8 +43,8 @@ pub struct Backup {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Contents {
-    entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
+pub(super) struct Contents {
+    pub entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
     leases: BTreeMap<LeaseId, Span>,
     /// The replies to all queries about users and roles.
@@ -95,7 +95,7 @@ pub fn filter_backup<'b>(
 
 impl Contents {
     /// The unexpired leases of a store, and the keys that do not belong to an expired one.
-    fn of(store: &Store) -> Self {
+    pub fn of(store: &Store) -> Self {
         let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
         let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
         let leases = store.leases().filter_map(ttl).collect();
@@ -141,7 +141,7 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
 }
 
 /// For each lease in order, whether each of the two tenants may use it.
-fn lease_users(store: &Store) -> Vec<[bool; 2]> {
+pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     let may_use = |lease, client| {
         let request = encode(&[Operation::Revoke { lease }]);
         store.authorize(certified(client).borrowed(), Action::Request(&request)).is_ok()
@@ -317,21 +317,10 @@ fn write_and_back_up(drill: &mut Drill, contents: &mut Contents) -> Result<Backu
     let alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
     drill.write(&[Operation::Alarm { alarm, is_active: true }])?;
 
-    let above = drill.leader()?.applied();
-    drill.request(Admin::Snapshot { above })?;
-    let ClientResponse::Snapshot { snapshot: Some(snapshot), .. } = drill.request(Admin::Snapshot { above })? else {
-        return Err(Inconsistency("the leader takes no snapshot".into()));
-    };
-    let (DurableSnapshot { seal, .. }, mut blocks) = (*snapshot, Vec::new());
-    for number in 0..seal.blocks() {
-        match drill.request(Admin::SnapshotBlock { seal, number })? {
-            ClientResponse::SnapshotBlock { payload, .. } => blocks.push(payload),
-            other => return Err(Inconsistency(format!("a request for a block is answered with {other}"))),
-        }
-    }
+    let (blocks, index) = drill.copy_snapshot()?;
     drill.write(&[Operation::Alarm { alarm, is_active: false }])?;
     let blank = Machine::new(AnyService::default(), drill.cluster.configuration.session_ttl());
-    let state = filter_backup(blocks.iter().map(|block| &block[..]), seal.index, blank)?;
+    let state = filter_backup(blocks.iter().map(|block| &block[..]), index, blank)?;
     let backup = Backup { state, contents: contents.clone() };
     backup.check().map(|()| backup)
 }

@@ -1,0 +1,217 @@
+//! What an archive covers. The names of the objects say all of that, so a follower needs no key to resume or to prune.
+
+use super::Point;
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use core::fmt;
+use iosdb_core::{ClusterId, Revision, UnixTime};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Object {
+    Base(Point),
+    Segment(Period),
+}
+
+/// A piece of the stream. Periods are ordered by their ends.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Period {
+    pub end: Point,
+    pub start: Point,
+}
+
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { start, end } = self;
+        write!(f, "{} (revision {}) to {} (revision {})", start.time, start.revision, end.time, end.revision)
+    }
+}
+
+impl Object {
+    /// The cluster, and the time, revision and position of each point.
+    pub fn name(self, cluster: ClusterId) -> String {
+        let text = |point: Point| format!("{:013}-{}-{}", point.time.0, point.revision.0, point.position);
+        match self {
+            Self::Base(point) => format!("{cluster}_{}.base", text(point)),
+            Self::Segment(Period { start, end }) => format!("{cluster}_{}_{}.segment", text(start), text(end)),
+        }
+    }
+
+    /// The inverse of [`Object::name`].
+    pub fn parse(name: &str) -> Option<(ClusterId, Self)> {
+        let (cluster, points) = name.split_once('.')?.0.split_once('_')?;
+        let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
+        let mut numbers = points.split(['_', '-']).map_while(|number| number.parse().ok());
+        let mut point = || {
+            Some(Point {
+                time: UnixTime(numbers.next()?),
+                revision: Revision(numbers.next()?),
+                position: numbers.next()?,
+            })
+        };
+        let start = point()?;
+        let end = point().filter(|end| *end >= start);
+        let object = end.map_or(Self::Base(start), |end| Self::Segment(Period { start, end }));
+        (object.name(cluster) == name).then_some((cluster, object))
+    }
+
+    /// Covers the name too, so that a renamed segment counts as damaged.
+    pub(super) fn checksum(self, cluster: ClusterId, content: &[u8]) -> [u8; 8] {
+        xxh3_64_with_seed(content, xxh3_64(self.name(cluster).as_bytes())).to_le_bytes()
+    }
+}
+
+/// The last changes that belong to a state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Until {
+    Time(UnixTime),
+    /// Includes the changes of leases and users before the next revision, as far as the archive has them.
+    Revision(Revision),
+}
+
+impl Until {
+    pub fn includes(self, time: UnixTime, revision: Revision) -> bool {
+        match self {
+            Self::Time(last) => time <= last,
+            Self::Revision(last) => revision <= last,
+        }
+    }
+
+    /// Whether all changes before `point` belong to the state.
+    pub fn reaches(self, point: Point) -> bool {
+        self.includes(point.time, point.revision)
+    }
+
+    fn is_complete_at(self, point: Point) -> bool {
+        match self {
+            // Further changes may have the time of the point.
+            Self::Time(last) => last < point.time,
+            Self::Revision(last) => last <= point.revision,
+        }
+    }
+}
+
+/// Why an archive lacks the state of a moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Uncovered {
+    NoBase,
+    BeginsAt(Point),
+    Gap(Period),
+    EndsAt(Point),
+}
+
+impl fmt::Display for Uncovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoBase => f.write_str("it has no base"),
+            Self::BeginsAt(Point { time, revision, .. }) => write!(f, "it begins at {time}, with revision {revision}"),
+            Self::Gap(gap) => write!(f, "it has a gap from {gap}: a segment is missing, or was never written"),
+            Self::EndsAt(Point { time, revision, .. }) => write!(f, "it ends at {time}, with revision {revision}"),
+        }
+    }
+}
+
+/// The objects that make up a state, in order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub cluster: ClusterId,
+    pub base: Point,
+    pub segments: Vec<Period>,
+    pub until: Until,
+}
+
+/// The objects of one cluster.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    pub cluster: ClusterId,
+    pub bases: BTreeSet<Point>,
+    pub segments: BTreeSet<Period>,
+}
+
+impl Catalog {
+    pub fn new(cluster: ClusterId, objects: impl IntoIterator<Item = Object>) -> Self {
+        let mut catalog = Self { cluster, bases: BTreeSet::new(), segments: BTreeSet::new() };
+        for object in objects {
+            match object {
+                Object::Base(point) => catalog.bases.insert(point),
+                Object::Segment(period) => catalog.segments.insert(period),
+            };
+        }
+        catalog
+    }
+
+    /// The segments that continue `base` without a gap.
+    fn chain(&self, base: Point) -> impl Iterator<Item = Period> {
+        let mut position = base.position;
+        self.segments.range(Period { start: base, end: base }..).copied().filter(move |segment| {
+            let continues = segment.start.position <= position;
+            if continues {
+                position = segment.end.position;
+            }
+            continues
+        })
+    }
+
+    fn end_of_chain(&self, base: Point) -> Point {
+        self.chain(base).last().map_or(base, |segment| segment.end)
+    }
+
+    /// The newest state that can be restored.
+    pub fn end(&self) -> Option<Point> {
+        self.bases.last().map(|base| self.end_of_chain(*base))
+    }
+
+    /// The periods whose states can be restored, oldest first. Each begins with a base.
+    pub fn covered(&self) -> Vec<Period> {
+        let mut periods: Vec<Period> = Vec::new();
+        for &base in &self.bases {
+            match periods.last_mut() {
+                Some(last) if base.position <= last.end.position => last.end = last.end.max(base),
+                _ => periods.push(Period { start: base, end: self.end_of_chain(base) }),
+            }
+        }
+        periods
+    }
+
+    /// The periods after the first base whose states cannot be restored.
+    pub fn gaps(&self) -> Vec<Period> {
+        let covered = self.covered();
+        let ends = covered.iter().skip(1).map(|period| period.start).chain(self.segments.last().map(|last| last.end));
+        let gaps = covered.iter().zip(ends).map(|(before, end)| Period { start: before.end, end });
+        gaps.filter(|gap| gap.start.position < gap.end.position).collect()
+    }
+
+    /// The plan for a state. `None` means the newest one, and fails if the newest segments lie behind a gap.
+    pub fn plan(&self, until: Option<Until>) -> Result<Plan, Uncovered> {
+        let (first, end) = self.bases.first().zip(self.end()).ok_or(Uncovered::NoBase)?;
+        let gap_at = |point| self.gaps().into_iter().find(|gap| gap.start == point).map(Uncovered::Gap);
+        let until = match (until, gap_at(end)) {
+            (None, Some(gap)) => return Err(gap),
+            (until, _) => until.unwrap_or(Until::Revision(end.revision)),
+        };
+        let base = *self.bases.iter().rfind(|base| until.reaches(**base)).ok_or(Uncovered::BeginsAt(*first))?;
+        let period = self.covered().into_iter().rfind(|period| period.start <= base).expect("each base is covered");
+        if !until.is_complete_at(period.end) {
+            return Err(gap_at(period.end).unwrap_or(Uncovered::EndsAt(end)));
+        }
+        Ok(self.plan_from(base, until))
+    }
+
+    /// The plan that replays the changes from `base` on. It ends early at a gap.
+    pub fn plan_from(&self, base: Point, until: Until) -> Plan {
+        let (mut reached, mut segments) = (base, Vec::new());
+        for segment in self.chain(base) {
+            if until.reaches(reached) && segment.end.position > reached.position {
+                segments.push(segment);
+            }
+            reached = segment.end;
+        }
+        Plan { cluster: self.cluster, base, segments, until }
+    }
+
+    /// The next object that no state from `time` on needs. Bases go first, so an interrupted pruning leaves no gap.
+    pub(super) fn expired(&self, time: UnixTime) -> Option<Object> {
+        let kept = self.bases.iter().take_while(|base| base.time <= time).last()?;
+        let base = self.bases.first().filter(|base| *base < kept).copied().map(Object::Base);
+        base.or(self.segments.first().filter(|segment| segment.end <= *kept).copied().map(Object::Segment))
+    }
+}

@@ -1,0 +1,274 @@
+//! The logic of `ios backup --follow`, without I/O.
+//!
+//! The follower hands out [`Task`]s, at most one of each kind at a time, and is told how each has ended. So it keeps
+//! reading while a slow target stores a segment, and keeps storing segments while a large base is copied.
+
+use super::{BackupRequest, Catalog, Object, Page, Period, Point};
+use crate::{Codec, ExecutionError, OperationReply, Reply};
+use alloc::{collections::VecDeque, vec::Vec};
+use bytes::Bytes;
+use core::{fmt, mem};
+use iosdb_core::{Span, Time, UnixTime};
+
+#[derive(Clone, Copy, Debug)]
+pub struct FollowOptions {
+    /// The pause after a read that has reached the end of the stream.
+    pub read_every: Span,
+    pub segment_every: Span,
+    /// While nothing changes, empty segments at this interval record that.
+    pub empty_segment_every: Span,
+    pub base_every: Span,
+    /// The delay before a failed task is repeated. For bases it doubles, because each attempt burdens a member.
+    pub retry_after: Span,
+    pub keep_for: Option<Span>,
+    pub warn_after: Span,
+    /// A segment ends early at this size.
+    pub segment_bytes: usize,
+    /// Reading pauses while this many segments wait for the target.
+    pub queued_segments: usize,
+}
+
+impl Default for FollowOptions {
+    fn default() -> Self {
+        Self {
+            read_every: Span::millis(50),
+            segment_every: Span::secs(2),
+            empty_segment_every: Span::secs(60),
+            base_every: Span::secs(3600),
+            retry_after: Span::millis(500),
+            keep_for: None,
+            warn_after: Span::secs(300),
+            segment_bytes: 8 << 20,
+            queued_segments: 16,
+        }
+    }
+}
+
+/// Work for the driver. A task that has failed may still take effect, even later.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Task {
+    Read(BackupRequest),
+    Write(BackupRequest),
+    Store(Object, Bytes),
+    /// Store a backup as [`Object::Base`].
+    TakeBase,
+    Delete(Object),
+}
+
+/// The result of a task that has succeeded.
+#[derive(Default, Debug)]
+pub struct Done {
+    /// Of a read or a write.
+    pub reply: Option<Bytes>,
+    pub base: Option<Point>,
+}
+
+/// Something to tell the operator. The follower goes on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FollowError {
+    /// The cluster no longer has the changes after this point.
+    Outrun(Point),
+    Refused(ExecutionError),
+    InvalidReply,
+}
+
+impl fmt::Display for FollowError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Outrun(Point { time, revision, .. }) => write!(
+                f,
+                "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
+                 base"
+            ),
+            Self::Refused(error) => write!(f, "the cluster refuses to be followed: {error}"),
+            Self::InvalidReply => f.write_str("the reply of the cluster does not continue the archive"),
+        }
+    }
+}
+
+/// When each kind of task may begin; [`Time::NEVER`] while one runs.
+#[derive(Debug)]
+struct Timers {
+    read: Time,
+    write: Time,
+    store: Time,
+    base: Time,
+    delete: Time,
+}
+
+#[derive(Debug)]
+pub struct Follower {
+    options: FollowOptions,
+    /// The objects that are known to be stored.
+    catalog: Catalog,
+    /// The start of this follower, by both of its clocks.
+    started: (Time, UnixTime),
+    timers: Timers,
+    /// The segment that is being filled. `None` until the cluster has said where its stream ends.
+    open: Option<Period>,
+    pages: Vec<u8>,
+    /// When the previous segment ended, and whether it was empty.
+    sealed: (Time, bool),
+    queue: VecDeque<(Period, Bytes)>,
+    /// New segments are useless until there is a base at this position or later.
+    needs_base_from: Option<u64>,
+    next_periodic_base: Time,
+    base_retry_delay: Span,
+}
+
+impl Follower {
+    /// A follower that continues the archive with this catalog, which may be empty.
+    pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
+        let base = catalog.bases.last().copied();
+        let last = catalog.segments.last().map(|segment| segment.end).or(base);
+        let is_behind_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
+        Self {
+            options,
+            started: (now, time_of_day),
+            timers: Timers { read: now, write: now, store: now, base: now, delete: now },
+            open: last.map(|last| Period { start: last, end: last }),
+            pages: Vec::new(),
+            sealed: (now, false),
+            queue: VecDeque::new(),
+            needs_base_from: last.map(|last| last.position).filter(is_behind_gap),
+            next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
+            base_retry_delay: options.retry_after,
+            catalog,
+        }
+    }
+
+    /// The tasks to begin. The driver calls this after each task, and at least every [`FollowOptions::read_every`].
+    pub fn poll(&mut self, now: Time) -> Vec<Task> {
+        if self.is_segment_due(now) {
+            self.seal(now);
+        }
+        let begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
+        let mut tasks = Vec::new();
+        if let Some(open) = self.open {
+            if self.queue.len() < self.options.queued_segments && begin(&mut self.timers.read) {
+                tasks.push(Task::Read(BackupRequest::Read { position: open.end.position }));
+            }
+            if (self.needs_base_from.is_some() || now >= self.next_periodic_base) && begin(&mut self.timers.base) {
+                tasks.push(Task::TakeBase);
+            }
+        }
+        // A report also advances the time of an idle cluster, and with it the end of the archive.
+        if begin(&mut self.timers.write) {
+            let time = self.catalog.end().map_or(UnixTime::UNKNOWN, |end| end.time);
+            let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
+            tasks.push(Task::Write(if self.open.is_some() { report } else { BackupRequest::Follow }));
+        }
+        if let Some((segment, content)) = self.queue.front().filter(|_| begin(&mut self.timers.store)) {
+            tasks.push(Task::Store(Object::Segment(*segment), content.clone()));
+        }
+        tasks.extend(self.expired(now).filter(|_| begin(&mut self.timers.delete)).map(Task::Delete));
+        tasks
+    }
+
+    /// An object that is too old by the clocks of both cluster and follower, so one wrong clock deletes nothing.
+    fn expired(&self, now: Time) -> Option<Object> {
+        let own_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
+        self.catalog.expired(own_time.min(self.open?.end.time) - self.options.keep_for?)
+    }
+
+    fn is_segment_due(&self, now: Time) -> bool {
+        let (sealed_at, was_empty) = self.sealed;
+        // The first empty segment comes soon, because only it shows that the moment of the last change is complete.
+        let is_idle = was_empty && self.pages.is_empty();
+        let interval = if is_idle { self.options.empty_segment_every } else { self.options.segment_every };
+        self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval
+    }
+
+    fn seal(&mut self, now: Time) {
+        let Some(open) = self.open.as_mut().filter(|open| open.start < open.end) else { return };
+        let mut content = mem::take(&mut self.pages);
+        self.sealed = (now, content.is_empty());
+        content.extend(Object::Segment(*open).checksum(self.catalog.cluster, &content));
+        self.queue.push_back((*open, content.into()));
+        open.start = open.end;
+    }
+
+    /// Ends a task. `done` is `None` if it has failed.
+    pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
+        let (has_succeeded, Done { reply, base }) = (done.is_some(), done.unwrap_or_default());
+        match task {
+            Task::Read(_) => self.on_read(now, reply.as_deref())?,
+            Task::Write(_) => self.on_written(now, reply.as_deref())?,
+            Task::Store(..) => self.on_stored(now, has_succeeded),
+            Task::TakeBase => self.on_base(now, base),
+            Task::Delete(object) => self.on_deleted(now, has_succeeded.then_some(*object)),
+        }
+        Ok(())
+    }
+
+    fn on_read(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
+        self.timers.read = now + self.options.retry_after;
+        let (Some(reply), Some(open)) = (reply, &mut self.open) else { return Ok(()) };
+        let end = open.end;
+        match page_in(reply) {
+            Ok(Some(page)) if page.first == end.position => {
+                if page.end.position > page.first {
+                    page.encode(&mut self.pages);
+                }
+                open.end = end.max(page.end);
+                self.timers.read = if page.more { now } else { now + self.options.read_every };
+                Ok(())
+            }
+            Err(FollowError::Refused(ExecutionError::Compacted(_))) => {
+                self.seal(now);
+                let later_base = self.catalog.bases.last().filter(|base| base.position > end.position);
+                self.open = later_base.map(|base| Period { start: *base, end: *base });
+                self.timers.read = now;
+                Err(FollowError::Outrun(end))
+            }
+            other => other.and(Err(FollowError::InvalidReply)),
+        }
+    }
+
+    fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
+        self.timers.write = now + self.options.segment_every;
+        if let Some(Page { end, .. }) = reply.map_or(Ok(None), page_in)?.filter(|_| self.open.is_none()) {
+            self.open = Some(Period { start: end, end });
+            self.needs_base_from = Some(end.position);
+        }
+        Ok(())
+    }
+
+    fn on_stored(&mut self, now: Time, has_succeeded: bool) {
+        self.timers.store = if has_succeeded { now } else { now + self.options.retry_after };
+        if has_succeeded {
+            self.catalog.segments.extend(self.queue.pop_front().map(|(segment, _)| segment));
+        }
+    }
+
+    fn on_base(&mut self, now: Time, base: Option<Point>) {
+        if let Some(base) = base {
+            self.catalog.bases.insert(base);
+            self.needs_base_from.take_if(|position| *position <= base.position);
+            self.next_periodic_base = now + self.options.base_every;
+            self.base_retry_delay = self.options.retry_after;
+        }
+        self.timers.base = now + self.base_retry_delay;
+        self.base_retry_delay = self.base_retry_delay.times(2).min(self.options.retry_after.times(64));
+    }
+
+    fn on_deleted(&mut self, now: Time, deleted: Option<Object>) {
+        self.timers.delete = now;
+        match deleted {
+            Some(Object::Base(base)) => _ = self.catalog.bases.remove(&base),
+            Some(Object::Segment(segment)) => _ = self.catalog.segments.remove(&segment),
+            None => self.timers.delete = now + self.options.segment_every,
+        }
+    }
+}
+
+/// `None` for a reply without a page, such as the brief reply to a repeated write.
+fn page_in(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
+    match Reply::decode(reply).map_err(|_| FollowError::InvalidReply)? {
+        Reply::Outcomes(outcomes) => {
+            Ok(if let [OperationReply::Stream(page)] = outcomes[..] { Some(page) } else { None })
+        }
+        Reply::Refused(error) => Err(FollowError::Refused(error)),
+        Reply::Brief(_) => Ok(None),
+    }
+}

@@ -1,0 +1,73 @@
+//! Brings the state of a base forward, segment by segment.
+
+use super::{Object, Page, Period, Plan, Until};
+use crate::{Keys, List, Store, stream::StreamChange};
+use iosdb_core::ClusterId;
+
+/// A segment does not match its checksum, or does not continue the state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DamagedSegment;
+
+#[derive(Debug)]
+pub struct Replay<'a> {
+    store: &'a mut Store,
+    cluster: ClusterId,
+    until: Until,
+    /// The position of the next change.
+    position: u64,
+    /// Whether that change is too new. Further segments may follow, if its revision spans several.
+    has_ended: bool,
+    history_of: Option<Keys<'a>>,
+}
+
+impl<'a> Replay<'a> {
+    /// Returns `None` unless `store` was just read from the base of the plan.
+    ///
+    /// With `history_of`, the store keeps the history of these keys, and ignores changes of all others. Otherwise it
+    /// keeps no history, so its memory does not grow with the length of the replay.
+    pub fn begin(store: &'a mut Store, plan: &Plan, history_of: Option<Keys<'a>>) -> Option<Self> {
+        let is_base = store.begin_replay(plan.base).is_some();
+        is_base.then_some(Self {
+            store,
+            cluster: plan.cluster,
+            until: plan.until,
+            position: plan.base.position,
+            has_ended: false,
+            history_of,
+        })
+    }
+
+    /// The pages of a segment, if it matches its checksum.
+    pub fn verify(cluster: ClusterId, segment: Period, content: &[u8]) -> Result<List<'_, Page<'_>>, DamagedSegment> {
+        let (pages, checksum) = content.split_last_chunk().ok_or(DamagedSegment)?;
+        let is_intact = *checksum == Object::Segment(segment).checksum(cluster, pages);
+        if is_intact { Ok(List::new(pages)) } else { Err(DamagedSegment) }
+    }
+
+    /// Applies the next segment of the plan. After an error, the store must not be used.
+    pub fn apply(&mut self, segment: Period, content: &[u8]) -> Result<(), DamagedSegment> {
+        if self.has_ended {
+            return Ok(());
+        }
+        for page in Self::verify(self.cluster, segment, content)? {
+            for (position, record) in page.ok_or(DamagedSegment)?.records() {
+                let mut record = record.filter(|_| position <= self.position).ok_or(DamagedSegment)?;
+                if position < self.position {
+                    continue;
+                }
+                if !self.until.includes(record.stamp.time, record.revision) {
+                    self.has_ended = true;
+                    return Ok(());
+                }
+                if let StreamChange::Put { key, .. } | StreamChange::Delete { key } = record.change
+                    && self.history_of.is_some_and(|keys| !keys.contains(key))
+                {
+                    record.change = StreamChange::RaiseRevision;
+                }
+                self.store.replay(&record, self.history_of.is_some()).ok_or(DamagedSegment)?;
+                self.position += 1;
+            }
+        }
+        if self.position >= segment.end.position { Ok(()) } else { Err(DamagedSegment) }
+    }
+}

@@ -1,0 +1,117 @@
+//! The simulator runs followers and replays under faults. These tests cover names, boundaries and forged segments.
+
+use super::*;
+use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
+use alloc::vec::Vec;
+use iosdb_core::{
+    CallerRef, ClusterId, INSIGHT_LEVEL, Index, LeaseId, Revision, Span, Time, UnixTime,
+    service::{Access, ApplyContext, Service},
+};
+
+const CLUSTER: ClusterId = ClusterId(7);
+
+fn point(number: u64) -> Point {
+    Point { position: number, time: UnixTime(number * 1000), revision: Revision(number) }
+}
+
+fn period(start: u64, end: u64) -> Period {
+    Period { start: point(start), end: point(end) }
+}
+
+fn catalog(bases: &[u64], segments: &[(u64, u64)]) -> Catalog {
+    let segments = segments.iter().map(|(start, end)| Object::Segment(period(*start, *end)));
+    Catalog::new(CLUSTER, bases.iter().map(|base| Object::Base(point(*base))).chain(segments))
+}
+
+#[test]
+fn only_exact_names_are_objects() {
+    let name = "00000000000000000000000000000007_0000000001000-1-1_0000000002000-2-2.segment";
+    assert_eq!(Object::parse(name), Some((CLUSTER, Object::Segment(period(1, 2)))));
+    for (old, new) in [(".segment", ".segment.12.part"), (".segment", ".base"), ("-2-2", "-2-0"), ("-1-1", "-1-01")] {
+        assert_eq!(Object::parse(&name.replace(old, new)), None, "{new}");
+    }
+}
+
+#[test]
+fn a_moment_in_a_gap_has_no_plan() {
+    let catalog = catalog(&[2, 8], &[(1, 3), (3, 5), (3, 4), (6, 9), (10, 11)]);
+    assert_eq!(catalog.covered(), [period(2, 5), period(8, 9)]);
+    assert_eq!(catalog.gaps(), [period(5, 8), period(9, 11)]);
+    let base_at = |millis| catalog.plan(Some(Until::Time(UnixTime(millis)))).map(|plan| plan.base.position);
+    assert_eq!(base_at(1999), Err(Uncovered::BeginsAt(point(2))));
+    assert_eq!([2000, 4999, 8000].map(base_at), [Ok(2), Ok(2), Ok(8)]);
+    assert_eq!([5000, 7999].map(base_at), [Err(Uncovered::Gap(period(5, 8))); 2]);
+    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state must not pass for the newest");
+}
+
+#[test]
+fn one_wrong_clock_prunes_nothing() {
+    let prunes = |cluster_seconds: u64, own_seconds: u64| {
+        let options = FollowOptions { keep_for: Some(Span::secs(10)), ..FollowOptions::default() };
+        let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
+        let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(own_seconds * 1000));
+        follower.poll(Time::ZERO).contains(&Task::Delete(Object::Base(point(1))))
+    };
+    assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);
+}
+
+#[test]
+fn a_cluster_with_older_members_is_not_followed() {
+    assert!(Store::default().check(Access::Write, &encode_list(&[Operation::Backup(BackupRequest::Follow)])).is_err());
+}
+
+/// A followed store, and a page with each kind of change that comes after it.
+fn base_and_page() -> (Store, Period, Vec<u8>) {
+    let (mut store, lease) = (Store::default(), LeaseId(5));
+    store.set_level(INSIGHT_LEVEL);
+    store.set_time_of_day(UnixTime(1000));
+    let base = store.clone();
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    for operation in [
+        Operation::Backup(BackupRequest::Follow),
+        Operation::Grant { lease, ttl: Span::secs(1) },
+        Operation::put_with_lease(b"key", b"value", lease),
+        Operation::Auth(AuthRequest::AddRole { name: "role" }),
+        Operation::RaiseRevision { revision: Revision(9) },
+        Operation::Revoke { lease },
+    ] {
+        store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
+    }
+    let (mut reply, mut bytes) = (Vec::new(), Vec::new());
+    store.query(&encode_list(&[Operation::Backup(BackupRequest::Read { position: 0 })]), &mut reply);
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("refused") };
+    let OperationReply::Stream(page) = outcomes[0] else { panic!("not a page") };
+    page.encode(&mut bytes);
+    (base, Period { start: Point { position: 0, ..point(1) }, end: page.end }, bytes)
+}
+
+#[test]
+fn the_format_of_a_page_is_stable() {
+    let hex: alloc::string::String = base_and_page().2.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
+    let lines: Vec<_> = hex.as_bytes().chunks(80).map(|line| str::from_utf8(line).unwrap()).collect();
+    expect_test::expect![[r#"
+        00000000000000000600000000000000e8030000000000000a00000000000000007c00000001e807
+        000000000000000000000000000002058094ebdc0300000100010000000000000000000000000000
+        036b65790576616c7565050000020000000000000000000000000004060000000a04726f6c650700
+        03000000000000000000000000000501000400000000000000000000000000030500000101036b65
+        79"#]]
+    .assert_eq(&lines.join("\n"));
+}
+
+#[test]
+fn a_forged_segment_with_a_valid_checksum_causes_no_panic() {
+    let (base, segment, page) = base_and_page();
+    let until = Until::Revision(Revision(u64::MAX));
+    let plan = Plan { cluster: CLUSTER, base: segment.start, segments: [segment].into(), until };
+    let replay = |page: &[u8]| {
+        let (mut store, content) = (base.clone(), [page, &Object::Segment(segment).checksum(CLUSTER, page)].concat());
+        Replay::begin(&mut store, &plan, None).unwrap().apply(segment, &content).map(|()| store.revision())
+    };
+    assert_eq!(replay(&page), Ok(Revision(10)));
+    for offset in 0..page.len() {
+        assert_eq!(replay(&page[..offset]), Err(DamagedSegment));
+        for byte in (0..24).chain([0x7f, 0x80, 0xff]) {
+            _ = replay(&[&page[..offset], &[byte], &page[offset + 1..]].concat());
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! The store's part in an [archive](crate::archive): it serves its stream of changes, and replays one.
+//!
+//! The history has the changes of keys. All other changes are rows of a table here, from the first
+//! [`BackupRequest::Follow`] on. The position of a change is the number of earlier changes of both kinds. Until the
+//! first request about backups, this state adds nothing to snapshots or to the hash.
+
+use super::{
+    Entry, Store,
+    history::{History, Position},
+    key::Key,
+    leases::{Expiry, TTL_MAX},
+    table::Table,
+};
+use crate::{
+    Codec, Cursor, ExecutionError, Keys, Metadata, Watch,
+    auth::{from_bytes, to_bytes},
+    reply::Writer,
+    stream::{BackupRequest, Page, Point, Record, RecordWriter, StreamChange},
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+use iosdb_core::{
+    CallerRef, Index, LeaseId, Revision, Span, UnixTime,
+    audit::{self, AuditResult},
+    message::LastBackup,
+    service::{ApplyContext, Captured, SNAPSHOT_COUNTER_MAX, hash_words},
+};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+// The tags of the snapshot parts.
+pub(super) const STATE: u8 = 48;
+pub(super) const ROW: u8 = 49;
+
+/// The memory of a row, in addition to its encoding.
+const ROW_OVERHEAD_BYTES: usize = 150;
+/// The rows take a quarter of `history_bytes`, but no more than this.
+const ROW_BYTES_MAX: u64 = 32 << 20;
+
+/// A change that is not in the history.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Row {
+    /// The number of earlier rows, including removed ones.
+    number: u64,
+    time: UnixTime,
+    revision_before: Revision,
+    revision: Revision,
+    /// The encoded author and change.
+    bytes: Vec<u8>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct State {
+    /// No row is missing from this position on. `None` until somebody follows the store.
+    first: Option<u64>,
+    next_row: u64,
+    last_backup: Option<LastBackup>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Stream {
+    state: State,
+    /// By position.
+    rows: Table<u64, Row, ROW>,
+    /// The state at the start of the snapshot in progress, until it is written.
+    captured: Option<(Point, State)>,
+}
+
+fn decode_state(part: &mut Cursor<'_>) -> Option<(Point, State)> {
+    Some((Point::decode(part)?, from_bytes(part.rest())?))
+}
+
+/// The point of a snapshot in the stream, if `part` says it.
+pub(crate) fn point_in(part: &[u8]) -> Option<Point> {
+    let (point, state) = decode_state(&mut Cursor::new(part.strip_prefix(&[STATE])?))?;
+    state.first.and(Some(point))
+}
+
+impl Stream {
+    pub fn last_backup(&self) -> Option<LastBackup> {
+        self.state.last_backup
+    }
+
+    pub fn hash_with(&self, hash: u64) -> u64 {
+        let State { first, next_row, last_backup } = self.state;
+        if self.state == State::default() {
+            return hash;
+        }
+        let [time, due] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
+        hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, due, self.rows.hash])
+    }
+
+    /// Starts a snapshot at this point, or aborts the one in progress.
+    pub fn capture(&mut self, point: Option<Point>) {
+        self.captured = point.zip(Some(self.state).filter(|state| *state != State::default()));
+        self.rows.capture(point.is_some());
+    }
+
+    /// Appends the next part of the snapshot. Returns `None` after the last one.
+    #[inline]
+    pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
+        let Some((point, state)) = self.captured.take() else { return self.rows.snapshot_next(part) };
+        part.push(STATE);
+        point.encode(part);
+        part.extend(to_bytes(&state));
+        Some(Captured::Taken)
+    }
+
+    /// Restores one part. Returns `None` if the part is invalid.
+    pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
+        if tag == STATE {
+            let is_valid = |state: &State| state.next_row < SNAPSHOT_COUNTER_MAX / 2 && self.rows.is_empty();
+            self.state = decode_state(part).map(|(_, state)| state).filter(is_valid)?;
+            return Some(());
+        }
+        let (position, row) = self.rows.decode(part.rest())?;
+        (self.state.first?..SNAPSHOT_COUNTER_MAX).contains(&position).then(|| _ = self.rows.set(position, Some(row)))
+    }
+
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        audit::require(has_snapshot || self.captured.is_none(), "the stream is saved for a snapshot that has ended")?;
+        self.rows.audit(has_snapshot)
+    }
+}
+
+impl Store {
+    pub(super) fn stream_end(&self) -> Point {
+        let position = self.history.end().0 + self.stream.state.next_row;
+        Point { position, time: self.stamps.now, revision: self.revision }
+    }
+
+    /// Adds a change that cannot be rolled back to the stream. The store has `revision` after the current request.
+    pub(super) fn record(&mut self, change: StreamChange<'_>, revision: Revision) {
+        if self.stream.state.first.is_none() {
+            return;
+        }
+        let (Point { position, time, revision: revision_before }, mut bytes) = (self.stream_end(), Vec::new());
+        self.stamps.unpack(self.stamps.current()).author.encode(&mut bytes);
+        change.encode(&mut bytes);
+        let Stream { state, rows, .. } = &mut self.stream;
+        rows.set(position, Some(Row { number: state.next_row, time, revision_before, revision, bytes }));
+        state.next_row += 1;
+        while (rows.bytes + rows.len() * ROW_OVERHEAD_BYTES) as u64 > ROW_BYTES_MAX.min(self.history_bytes / 4)
+            && let Some(&oldest) = rows.keys().next()
+        {
+            rows.set(oldest, None);
+            state.first = Some(oldest + 1);
+        }
+    }
+
+    pub(super) fn execute_backup(
+        &mut self,
+        request: BackupRequest,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
+        let (end, state) = (self.stream_end(), &mut self.stream.state);
+        match request {
+            // An older program cannot decode the request.
+            _ if !end.time.is_known() => return Err(ExecutionError::Malformed),
+            // The compacted changes in memory differ between members, so a write must not see them.
+            BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),
+            BackupRequest::Follow => {
+                state.first.get_or_insert(end.position);
+                writer.stream(&Page { first: end.position, end, more: false, records: b"" });
+            }
+            BackupRequest::Report { time, warn_after } => {
+                // A follower that never stores anything is overdue some time after its first report.
+                if time.is_known() || state.last_backup.is_none() {
+                    let time = time.min(end.time);
+                    let since = if time.is_known() { time } else { end.time };
+                    let overdue_at = UnixTime(since.0 + UnixTime::from_nanos(warn_after.0).0);
+                    state.last_backup =
+                        Some(LastBackup { time, overdue_at: (warn_after > Span::ZERO).then_some(overdue_at) });
+                }
+                writer.done();
+            }
+        }
+        Ok(())
+    }
+
+    /// Compacted changes are served while they are in memory, so a compaction does not outrun a follower that keeps up.
+    pub(super) fn read_stream(&self, first: u64, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+        let (state, compacted) = (&self.stream.state, || ExecutionError::Compacted(self.history.compacted()));
+        let (mut end, mut rows) = (self.stream_end(), self.stream.rows.range(first..).peekable());
+        let oldest =
+            state.first.filter(|_| first <= end.position).ok_or(ExecutionError::FutureRevision(self.revision))?;
+        let rows_before = rows.peek().map_or(state.next_row, |(_, row)| row.number);
+        let changes_before = first.checked_sub(rows_before).filter(|_| first >= oldest).ok_or_else(compacted)?;
+        let mut changes = self.history.range(Position(changes_before)..self.history.end());
+        let (mut records, mut authors, all) = (RecordWriter::default(), BTreeMap::new(), Watch::new(Keys::ALL));
+        for (count, position) in (first..end.position).enumerate() {
+            let is_full =
+                count >= self.work_limits.scanned_changes || records.bytes.len() >= self.work_limits.reply_bytes;
+            if let Some((_, row)) = rows.next_if(|(at, _)| **at == position) {
+                if is_full {
+                    end = Point { position, time: row.time, revision: row.revision_before };
+                    break;
+                }
+                records.begin(row.revision, row.time, None);
+                records.bytes.extend_from_slice(&row.bytes);
+                continue;
+            }
+            let (at, change) = changes.next().ok_or_else(compacted)?;
+            let (revision, time) = (change.revision, change.stamp.time());
+            if is_full {
+                end = Point { position, time, revision: Revision(revision.0.saturating_sub(1)) };
+                break;
+            }
+            let author = self.stamps.authors.row_at(change.stamp.author(), revision);
+            let known = authors.get(&author).copied();
+            let number = records.begin(revision, time, known);
+            if known.is_none() {
+                authors.insert(author, number);
+                self.stamps.authors.get_row(author).encode(&mut records.bytes);
+            }
+            let crate::Pair { key, value, metadata: Metadata { lease, .. } } = self.event(&all, at, change).pair;
+            let change =
+                if change.is_deletion { StreamChange::Delete { key } } else { StreamChange::Put { key, value, lease } };
+            change.encode(&mut records.bytes);
+        }
+        writer.stream(&Page { first, end, more: end.position < self.stream_end().position, records: &records.bytes });
+        Ok(())
+    }
+
+    // ---- Replay.
+
+    /// Prepares the state of a backup for the changes after it. Returns `None` if it was not taken at `base`.
+    pub(crate) fn begin_replay(&mut self, base: Point) -> Option<()> {
+        let changes = base.position.checked_sub(core::mem::take(&mut self.stream).state.next_row)?;
+        self.history = History::new(Position(changes), self.revision);
+        (changes < SNAPSHOT_COUNTER_MAX && (base.time, base.revision) == (self.stamps.now, self.revision)).then_some(())
+    }
+
+    /// Repeats a change. Returns `None` if it cannot have happened in this state. Log time stands still, so only the
+    /// stream ends a lease.
+    pub(crate) fn replay(&mut self, record: &Record<'_>, keeps_history: bool) -> Option<()> {
+        let revision = Some(record.revision).filter(|it| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&it.0))?;
+        self.stamps.set_time(record.stamp.time, self.revision);
+        self.stamps.begin_as(record.stamp);
+        let (start, stamp) = (self.history.end(), self.stamps.current());
+        match record.change {
+            StreamChange::Put { lease, .. } if lease != LeaseId::NONE && !self.leases.exists(lease) => return None,
+            StreamChange::Put { key, value, lease } => {
+                let (created, version) = self.get(key).map_or((revision, 0), |(_, it)| (it.created, it.version));
+                let metadata = Metadata { created, modified: revision, version: version + 1, lease };
+                let (entry, key) = (Entry::new(xxh3_64(key), value.into(), metadata, start, stamp), Key::new(key));
+                let before = self.replace(&key, entry);
+                self.history.push(revision, key, before, false, stamp);
+            }
+            StreamChange::Delete { key } => {
+                let key = Key::new(key);
+                let before = self.remove(&key)?;
+                self.history.push(revision, key, Some(before), true, stamp);
+            }
+            StreamChange::Grant { lease, ttl, owner, id_counter } => {
+                if lease == LeaseId::NONE || self.leases.exists(lease) || ttl > TTL_MAX {
+                    return None;
+                }
+                self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
+                self.leases.id_counter = id_counter;
+                self.users.set_owner(lease, owner);
+                self.stamps.set_grant(lease, Some(stamp));
+            }
+            StreamChange::EndLease { lease } => {
+                self.leases.remove(lease)?;
+                self.users.set_owner(lease, None);
+                self.stamps.set_grant(lease, None);
+            }
+            StreamChange::Auth(request) => {
+                let at = ApplyContext {
+                    index: Index::ZERO,
+                    position: 0,
+                    log_time: self.log_time,
+                    caller: CallerRef::default(),
+                };
+                self.users.execute(request, &at).ok()?;
+                self.count_new_quotas();
+            }
+            StreamChange::RaiseRevision => {}
+        }
+        self.revision = revision;
+        let configured = core::mem::replace(&mut self.history_bytes, if keeps_history { u64::MAX } else { 0 });
+        self.end_changes(start, revision);
+        self.history_bytes = configured;
+        Some(())
+    }
+}

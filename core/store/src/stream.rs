@@ -1,0 +1,237 @@
+//! The stream of changes: its requests, and its encoding in replies and segments.
+//!
+//! ```text
+//! segment  page*  checksum u64                      the checksum also covers the name of the segment
+//! page     first position u64  end  more u8  list of records
+//! end      position u64  time u64  revision u64
+//! record   revision  time  number of the author  [author]  change
+//! change   00 key value lease | 01 key | 02 lease ttl owner next id | 03 lease | 04 request about users | 05
+//! ```
+//! Numbers and lengths in a record take 7 bits a byte. Revision and time are differences to the previous record of the
+//! page. Authors are numbered within a page, and are spelled out at their first use.
+
+use crate::{
+    Author, Stamp,
+    auth::AuthRequest,
+    codec::{Codec, Cursor, push_bytes, push_numbers, push_words},
+};
+use alloc::vec::Vec;
+use core::num::NonZeroU64;
+use iosdb_core::{LeaseId, Revision, Span, UnixTime};
+
+/// A request of a program that takes backups.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BackupRequest {
+    /// Makes the store keep its stream from now on. The reply is an empty [`Page`] at the end of the stream.
+    Follow,
+    /// Reads the [`Page`] that begins at this position.
+    Read { position: u64 },
+    /// Says that the state of `time` is stored; a time in the future means now. Members warn once it is older than
+    /// `warn_after`, unless that is zero.
+    Report { time: UnixTime, warn_after: Span },
+}
+
+impl Codec<'_> for BackupRequest {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Follow => out.push(0),
+            Self::Read { position } => push_numbers(out, 1, [position]),
+            Self::Report { time, warn_after } => push_numbers(out, 2, [time.0, warn_after.0]),
+        }
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        match from.u8()? {
+            0 => Some(Self::Follow),
+            1 => Some(Self::Read { position: from.u64()? }),
+            2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Span(from.u64()?) }),
+            _ => None,
+        }
+    }
+}
+
+/// A place between two changes of the stream.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Point {
+    /// The position of the next change.
+    pub position: u64,
+    /// No earlier change is newer, and no later change is older.
+    pub time: UnixTime,
+    /// The last revision that is complete. A point may lie between two changes of the next one.
+    pub revision: Revision,
+}
+
+impl Codec<'_> for Point {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.position, self.time.0, self.revision.0]);
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        Some(Self { position: from.u64()?, time: UnixTime(from.u64()?), revision: Revision(from.u64()?) })
+    }
+}
+
+/// Consecutive changes. A follower stores them without decoding them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Page<'a> {
+    /// The position of the first change.
+    pub first: u64,
+    pub end: Point,
+    /// Whether the store has further changes.
+    pub more: bool,
+    pub(crate) records: &'a [u8],
+}
+
+impl<'a> Codec<'a> for Page<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.first]);
+        self.end.encode(out);
+        out.push(self.more.into());
+        push_bytes(out, self.records);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { first: from.u64()?, end: Point::decode(from)?, more: from.flag()?, records: from.bytes()? })
+    }
+}
+
+pub(crate) struct Record<'a> {
+    /// The revision of the store after the request that made the change.
+    pub revision: Revision,
+    pub stamp: Stamp<'a>,
+    pub change: StreamChange<'a>,
+}
+
+/// Refreshes of leases, tokens and alarms are not in the stream, because a restore does not use them.
+#[derive(Clone, Copy)]
+pub(crate) enum StreamChange<'a> {
+    Put {
+        key: &'a [u8],
+        value: &'a [u8],
+        lease: LeaseId,
+    },
+    Delete {
+        key: &'a [u8],
+    },
+    Grant {
+        lease: LeaseId,
+        ttl: Span,
+        owner: Option<NonZeroU64>,
+        id_counter: u64,
+    },
+    /// The deletions of its keys follow.
+    EndLease {
+        lease: LeaseId,
+    },
+    Auth(AuthRequest<'a>),
+    RaiseRevision,
+}
+
+fn push_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn push_slice(out: &mut Vec<u8>, bytes: &[u8]) {
+    push_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Decodes a number or a slice, which are encoded as in `postcard`.
+fn take<'a, T: serde::Deserialize<'a>>(from: &mut Cursor<'a>) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(from.rest()).ok()?;
+    *from = Cursor::new(rest);
+    Some(value)
+}
+
+impl<'a> Codec<'a> for StreamChange<'a> {
+    #[inline]
+    fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Put { key, value, lease } => {
+                out.push(0);
+                push_slice(out, key);
+                push_slice(out, value);
+                push_varint(out, lease.0);
+            }
+            Self::Delete { key } => {
+                out.push(1);
+                push_slice(out, key);
+            }
+            Self::Grant { lease, ttl, owner, id_counter } => {
+                out.push(2);
+                for number in [lease.0, ttl.0, owner.map_or(0, NonZeroU64::get), id_counter] {
+                    push_varint(out, number);
+                }
+            }
+            Self::EndLease { lease } => {
+                out.push(3);
+                push_varint(out, lease.0);
+            }
+            Self::Auth(request) => {
+                out.push(4);
+                request.encode(out);
+            }
+            Self::RaiseRevision => out.push(5),
+        }
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(match from.u8()? {
+            0 => Self::Put { key: take(from)?, value: take(from)?, lease: LeaseId(take(from)?) },
+            1 => Self::Delete { key: take(from)? },
+            2 => {
+                let [lease, ttl, owner, id_counter]: [u64; 4] = take(from)?;
+                Self::Grant { lease: LeaseId(lease), ttl: Span(ttl), owner: NonZeroU64::new(owner), id_counter }
+            }
+            3 => Self::EndLease { lease: LeaseId(take(from)?) },
+            4 => Self::Auth(AuthRequest::decode(from)?),
+            5 => Self::RaiseRevision,
+            _ => return None,
+        })
+    }
+}
+
+/// Encodes the records of a page.
+#[derive(Default)]
+pub(crate) struct RecordWriter {
+    pub bytes: Vec<u8>,
+    previous: [u64; 2],
+    authors: u64,
+}
+
+impl RecordWriter {
+    /// Begins a record, and returns the number of its author. The caller appends the author, if that had no number
+    /// yet, and then the change.
+    #[inline]
+    pub fn begin(&mut self, revision: Revision, time: UnixTime, author: Option<u64>) -> u64 {
+        let number = author.unwrap_or(self.authors);
+        self.authors += u64::from(author.is_none());
+        push_varint(&mut self.bytes, revision.0.wrapping_sub(self.previous[0]));
+        push_varint(&mut self.bytes, time.0.wrapping_sub(self.previous[1]));
+        push_varint(&mut self.bytes, number);
+        self.previous = [revision.0, time.0];
+        number
+    }
+}
+
+impl<'a> Page<'a> {
+    /// One item for each position of the page; `None` for an invalid record.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Option<Record<'a>>)> + use<'a> {
+        let (mut from, mut authors, mut revision, mut time) = (Cursor::new(self.records), Vec::new(), 0_u64, 0_u64);
+        let mut next = move || {
+            revision = revision.wrapping_add(take(&mut from)?);
+            time = time.wrapping_add(take(&mut from)?);
+            let number: usize = take(&mut from)?;
+            if number == authors.len() {
+                authors.push(Author::decode(&mut from)?);
+            }
+            let stamp = Stamp { time: UnixTime(time), author: *authors.get(number)? };
+            Some(Record { revision: Revision(revision), stamp, change: StreamChange::decode(&mut from)? })
+        };
+        (self.first..self.end.position).map(move |position| (position, next()))
+    }
+}

@@ -1,0 +1,360 @@
+//! A [`Follower`] keeps an archive while a client changes keys, leases and users. Members and the follower crash, the
+//! clock jumps, and the history is compacted. Tasks are delayed, fail before or after they take effect, and outlive
+//! their follower. The guarantees of `docs/backup.md`:
+//!
+//! - The state of a moment is either refused, or has exactly the keys, leases, users, times and authors of that moment.
+//!   That also holds without one of the objects. A damaged segment is refused.
+//! - Once the faults end, the archive reaches the newest state, and the cluster knows that.
+//! - Unless the follower was outrun, no moment is refused between the first base, or `keep_for` ago, and the end.
+
+use super::{
+    Drill, configuration_of, durable_options, encode,
+    restore::{Contents, lease_users},
+};
+use crate::{
+    coverage::{Coverage, Mark},
+    subject::{AnyService, Random},
+    world::users::{SETUP, certified},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    CallerRef, ClusterId, Configuration, ConfigurationDraft, DEFAULT_HISTORY_BYTES, INSIGHT_LEVEL, Index, Input,
+    LeaseId, NodeId, QuorumSpec, Revision, Span, Time, UnixTime,
+    audit::{self, AuditResult, Inconsistency},
+    backup::{Restoration, RestoredLeases},
+    message::{Body, ClientRequest, ClientResponse, ReadMode},
+    service::{ApplyContext, Machine, Restorer, Service},
+};
+use iosdb_store::{
+    BackupFilter, Codec, Keys, Limits, List, Operation, Store, WorkLimits,
+    archive::{
+        BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Plan, Point, Replay, Task,
+        Uncovered, Until,
+    },
+    auth::AuthRequest,
+    encode_list,
+};
+use std::collections::BTreeMap;
+
+const CLUSTER: ClusterId = ClusterId(1);
+const STEP: Span = Span::millis(20);
+const FAULTY_STEPS: u64 = 120;
+const CALM_STEPS_MAX: u64 = 400;
+const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
+
+/// All that a restore preserves.
+#[derive(PartialEq, Eq, Debug)]
+struct Truth {
+    revision: Revision,
+    contents: Contents,
+    lease_users: Vec<[bool; 2]>,
+    stamps: Vec<u8>,
+}
+
+impl Truth {
+    fn of(store: &Store) -> Self {
+        let (of_keys, mut stamps) = (store.iter().filter_map(|pair| store.key_stamp(pair.key)), Vec::new());
+        of_keys.chain(store.leases().map(|lease| store.lease_stamp(lease))).for_each(|it| it.encode(&mut stamps));
+        Self { revision: store.revision(), contents: Contents::of(store), lease_users: lease_users(store), stamps }
+    }
+}
+
+struct Run<'a> {
+    drill: Drill,
+    random: &'a mut Random,
+    marks: &'a mut Coverage,
+    blank: Store,
+    options: FollowOptions,
+    follower: Follower,
+    /// Each task that has begun, with its result once it has taken effect.
+    tasks: Vec<(Task, Option<Done>)>,
+    /// The tasks of crashed followers that may still take effect.
+    orphans: Vec<Task>,
+    /// The content of each object, and for a base its log index.
+    objects: BTreeMap<Object, (Bytes, Index)>,
+    /// The last state with each time of day.
+    truth: BTreeMap<UnixTime, Truth>,
+    first_base: Option<Point>,
+    was_outrun: bool,
+    auth_requests: usize,
+}
+
+pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
+    let mut run = Run::start(random, marks)?;
+    for _ in 0..FAULTY_STEPS {
+        run.step(true)?;
+    }
+    let last_fault = run.store()?.time_of_day();
+    let mut steps = 0..CALM_STEPS_MAX;
+    while run.store()?.usage().backup.map(|backup| backup.time) <= last_fault || !run.has_caught_up() {
+        audit::require(steps.next().is_some(), "an archive does not catch up after the faults")?;
+        run.step(false)?;
+    }
+    let reported = run.store()?.usage().backup.map(|backup| backup.time);
+    audit::require(reported <= run.catalog().end().map(|end| end.time), "a follower reports more than it has stored")?;
+    run.check_moments(!run.was_outrun)?;
+    run.check_loss()?;
+    run.drill.audit()
+}
+
+/// Formats the disks with a state that has a user, because a new cluster would need an upgrade for that.
+fn restore_with_user(drill: &mut Drill, mut store: Store) {
+    store.set_level(INSIGHT_LEVEL);
+    store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns));
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    store.apply(&at, &SETUP[0].to_bytes(), &mut Vec::new());
+    let configuration = drill.cluster.configuration.clone();
+    let state = Machine::new(AnyService::Store(store), configuration.session_ttl());
+    for id in drill.cluster.ids().iter() {
+        let restoration = Restoration::new(id, &configuration, state.clone(), RestoredLeases::Keep, id.0.into());
+        drill.cluster.replace_disk(id, restoration.expect("its counters are low"));
+    }
+}
+
+impl<'a> Run<'a> {
+    fn start(random: &'a mut Random, marks: &'a mut Coverage) -> Result<Self, Inconsistency> {
+        let history_bytes = *random.pick(&[4000, DEFAULT_HISTORY_BYTES, DEFAULT_HISTORY_BYTES]);
+        let draft = ConfigurationDraft { history_bytes, ..configuration_of(3, QuorumSpec::Majority).draft().clone() };
+        let mut drill =
+            Drill::new(Configuration::new(draft).expect("any history size is valid"), durable_options(random));
+        drill.unix_ns = 1_900_000_000_000_000_000;
+        let limits = Limits { compacted_bytes_max: *random.pick(&[0, 1 << 20, 1 << 20]), ..Limits::default() };
+        let work_limits = WorkLimits { scanned_changes: *random.pick(&[3, 8, 1000]), ..WorkLimits::DEFAULT };
+        let blank = Store::with_work_limits(limits, work_limits);
+        if random.below(3) > 0 {
+            restore_with_user(&mut drill, blank.clone());
+        }
+        drill.cluster.ids().iter().try_for_each(|id| drill.start(id, AnyService::Store(blank.clone())))?;
+        let options = FollowOptions {
+            read_every: STEP,
+            segment_every: STEP.times(1 + random.below(8)),
+            empty_segment_every: STEP.times(10),
+            base_every: STEP.times(*random.pick(&[30, 100, 100_000])),
+            retry_after: STEP,
+            keep_for: *random.pick(&[None, Some(STEP.times(60))]),
+            segment_bytes: *random.pick(&[1, 300, 1 << 20]),
+            queued_segments: *random.pick(&[1, 4]),
+            ..FollowOptions::default()
+        };
+        let follower =
+            Follower::new(options, Catalog::new(CLUSTER, []), Time::ZERO, UnixTime::from_nanos(drill.unix_ns));
+        let (tasks, orphans, objects, truth, first_base, was_outrun, auth_requests) = Default::default();
+        Ok(Self {
+            drill,
+            random,
+            marks,
+            blank,
+            options,
+            follower,
+            tasks,
+            orphans,
+            objects,
+            truth,
+            first_base,
+            was_outrun,
+            auth_requests,
+        })
+    }
+
+    fn store(&mut self) -> Result<&Store, Inconsistency> {
+        Ok(self.drill.leader()?.service().store().expect("the members of this drill run the store"))
+    }
+
+    fn catalog(&self) -> Catalog {
+        Catalog::new(CLUSTER, self.objects.keys().copied())
+    }
+
+    /// A base may be ahead of the segments for a while.
+    fn has_caught_up(&self) -> bool {
+        self.was_outrun || self.catalog().gaps().is_empty()
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    /// The clock changes only between two steps, so the end of a step has the last state of its time.
+    fn step(&mut self, has_faults: bool) -> AuditResult {
+        let change = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
+        self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(change * STEP.0.cast_signed());
+        for id in self.drill.cluster.ids().iter() {
+            self.drill.cluster.step(id, Input::TimeOfDay { unix_ns: self.drill.unix_ns });
+        }
+        if has_faults {
+            self.write()?;
+            self.crash()?;
+        }
+        self.drill.cluster.run_for(STEP);
+        self.tasks.extend(self.follower.poll(self.drill.cluster.now).into_iter().map(|task| (task, None)));
+        for (task, mut done) in std::mem::take(&mut self.tasks) {
+            if done.is_none() && !(has_faults && self.one_in(2)) {
+                done = Some(self.perform(&task)?);
+            }
+            if has_faults && self.one_in(10) {
+                self.finish(&task, None)?;
+            } else if done.is_none() || has_faults && self.one_in(4) {
+                self.tasks.push((task, done));
+            } else {
+                self.finish(&task, done)?;
+            }
+        }
+        let store = self.store()?;
+        let (time, truth) = (store.time_of_day().unwrap_or_default(), Truth::of(store));
+        self.truth.insert(time, truth);
+        Ok(())
+    }
+
+    fn crash(&mut self) -> AuditResult {
+        if self.one_in(40) {
+            let id = NodeId(self.random.below(3) as u8);
+            self.drill.cluster.stop(id);
+            self.drill.start(id, AnyService::Store(self.blank.clone()))?;
+        }
+        if self.one_in(25) {
+            let unfinished = self.tasks.drain(..).filter(|(_, done)| done.is_none()).map(|(task, _)| task);
+            self.orphans.extend(unfinished.filter(|task| matches!(task, Task::Store(..) | Task::Delete(_))));
+            let time_of_day = UnixTime::from_nanos(self.drill.unix_ns);
+            self.follower = Follower::new(self.options, self.catalog(), self.drill.cluster.now, time_of_day);
+        }
+        if self.one_in(5)
+            && let Some(task) = self.orphans.pop()
+        {
+            if let Task::Store(..) = task {
+                self.marks.insert(Mark::ArchiveLateSegment);
+            }
+            self.perform(&task)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self) -> AuditResult {
+        let store = self.store()?;
+        let (revision, has_users) = (store.revision(), store.auth_status().revision > 0);
+        let leases: Vec<LeaseId> = store.leases().chain([LeaseId::NONE]).collect();
+        let (key, other, lease) = (*self.random.pick(&KEYS), *self.random.pick(&KEYS), *self.random.pick(&leases));
+        let (text, refreshed) = (self.random.below(1000).to_string(), encode_list(&[lease]));
+        let put = Operation::put_with_lease(key, text.as_bytes(), lease);
+        let delete = Operation::Delete { keys: Keys::From(other), limit: u32::MAX, previous: false };
+        let operations = match self.random.below(16) {
+            0 => vec![delete],
+            1 => vec![Operation::AllowRewrites, put, delete, put],
+            // It is rolled back if the keys are equal.
+            2 | 3 => vec![put, Operation::Increment { key: other, by: 1 }],
+            4 | 5 => vec![Operation::Grant { lease: LeaseId::NONE, ttl: STEP.times(self.random.below(50)) }],
+            6 => vec![Operation::Refresh { leases: List::new(&refreshed) }],
+            7 => vec![Operation::Revoke { lease }],
+            8 => vec![Operation::Compact { revision }],
+            9 => vec![Operation::RaiseRevision { revision: Revision(revision.0 + self.random.below(3)) }],
+            10..13 if has_users => {
+                self.auth_requests += 1;
+                let set_password = AuthRequest::SetPassword { name: "ada", password: Some(&text) };
+                vec![Operation::Auth(SETUP.get(self.auth_requests).copied().unwrap_or(set_password))]
+            }
+            _ => vec![put],
+        };
+        self.drill.caller = certified(0).with_program(format!("program-{}", self.random.below(10)));
+        self.drill.write(&operations).map(drop)
+    }
+
+    fn perform(&mut self, task: &Task) -> Result<Done, Inconsistency> {
+        let mut done = Done::default();
+        match task {
+            Task::Read(request) | Task::Write(request) => done.reply = self.ask(*request)?,
+            Task::Store(object, content) => _ = self.objects.insert(*object, (content.clone(), Index::ZERO)),
+            Task::TakeBase => {
+                let ((blocks, index), mut filter) = (self.drill.copy_snapshot()?, BackupFilter::default());
+                let content =
+                    filter.feed(&blocks.concat()).map_err(|_| Inconsistency("a snapshot is invalid".into()))?;
+                done.base = filter.point();
+                self.objects.extend(done.base.map(|base| (Object::Base(base), (content.into(), index))));
+                self.first_base = self.first_base.or(done.base);
+            }
+            Task::Delete(object) => {
+                self.marks.insert(Mark::ArchivePruned);
+                self.objects.remove(object);
+            }
+        }
+        Ok(done)
+    }
+
+    /// Reads go to any member, because all must have the same stream.
+    fn ask(&mut self, request: BackupRequest) -> Result<Option<Bytes>, Inconsistency> {
+        let operation = Operation::Backup(request);
+        let payload = encode(&[operation]);
+        self.marks.record_operations(List::new(&payload));
+        if operation.writes() {
+            return Ok(Some(self.drill.write(&[operation])?.1));
+        }
+        let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload }).by(certified(0));
+        let response = self.drill.cluster.request(NodeId(self.random.below(3) as u8), read);
+        let Some(ClientResponse::Read { payload, .. }) = response else { return Ok(None) };
+        self.marks.record_reply(&payload);
+        Ok(Some(payload))
+    }
+
+    fn finish(&mut self, task: &Task, done: Option<Done>) -> AuditResult {
+        let result = self.follower.finish(self.drill.cluster.now, task, done);
+        self.was_outrun |= matches!(result, Err(FollowError::Outrun(_)));
+        audit::require(result != Err(FollowError::InvalidReply), "a page does not continue the stream")
+    }
+
+    // ---- Checks.
+
+    /// `None` if an object is refused.
+    fn replay(&self, plan: &Plan) -> Option<Machine<Store>> {
+        let (content, index) = &self.objects[&Object::Base(plan.base)];
+        let mut restorer = Restorer::begin_foreign(Machine::new(Store::default(), Span::FOREVER));
+        let mut state = restorer.feed(content).and_then(|()| restorer.finish_backup(*index)).ok()?;
+        let mut replay = Replay::begin(state.service_mut(), plan, None)?;
+        plan.segments.iter().try_for_each(|it| replay.apply(*it, &self.objects[&Object::Segment(*it)].0)).ok()?;
+        Some(state)
+    }
+
+    fn check_moments(&mut self, is_whole: bool) -> AuditResult {
+        let (catalog, now) = (self.catalog(), self.store()?.time_of_day().unwrap_or_default());
+        let kept_from = self.first_base.map(|base| base.time).max(self.options.keep_for.map(|span| now - span));
+        let promised = kept_from..catalog.end().map(|end| end.time);
+        for (time, truth) in self.truth.iter().filter(|_| self.random.below(3) == 0).collect::<Vec<_>>() {
+            for until in [Until::Time(*time), Until::Revision(truth.revision)] {
+                let plan = match catalog.plan(Some(until)) {
+                    Ok(plan) => plan,
+                    Err(why) if is_whole && promised.contains(&Some(*time)) => {
+                        return Err(Inconsistency(format!("an archive lacks {until:?}: {why}")));
+                    }
+                    Err(why) => {
+                        if self.was_outrun && matches!(why, Uncovered::Gap(_)) {
+                            self.marks.insert(Mark::ArchiveGap);
+                        }
+                        continue;
+                    }
+                };
+                let state = self.replay(&plan).ok_or_else(|| Inconsistency("an archive cannot be replayed".into()))?;
+                let found = Truth::of(state.service());
+                match until {
+                    Until::Time(_) => audit::compare("state from an archive", &found, truth)?,
+                    // Leases and users change within a revision.
+                    Until::Revision(_) => {
+                        audit::compare("keys from an archive", &found.contents.entries, &truth.contents.entries)?
+                    }
+                }
+                state.prepare_restore(RestoredLeases::Keep).audit(false)?;
+                if plan.segments.len() > 1 {
+                    self.marks.insert(Mark::ArchiveReplayed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Damages an object, and then removes it.
+    fn check_loss(&mut self) -> AuditResult {
+        let object = *self.random.pick(&self.objects.keys().copied().collect::<Vec<_>>());
+        let mut content = self.objects.remove(&object).expect("it was just picked").0.to_vec();
+        let offset = self.random.below(content.len() as u64) as usize;
+        content[offset] ^= 1;
+        if let Object::Segment(segment) = object {
+            audit::require(Replay::verify(CLUSTER, segment, &content).is_err(), "a damaged segment is accepted")?;
+        }
+        self.check_moments(false)
+    }
+}
