@@ -211,6 +211,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the member listens on a loopback address, and its peers are on other machines"
           runbook: docs/runbook.md#listens-on-loopback
+      - alert: IosBackupOverdue
+        expr: ios_condition{name="backup-overdue"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the last backup of the cluster is older than planned"
+          runbook: docs/runbook.md#backup-overdue
       - alert: IosCertificateExpiring
         expr: ios_condition{name="certificate-expiring"} == 1
         labels: { severity: warning }

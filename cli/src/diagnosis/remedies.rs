@@ -164,6 +164,10 @@ pub(super) fn client_memory(subject: &Subject<'_>) -> Advice {
     format!("find the clients that do not read their answers (`ss -tn` there shows a long Send-Q); {raise}").into()
 }
 
+pub(super) fn backup_overdue(_: &Subject<'_>) -> Advice {
+    "read the messages of `ios backup`, and start it again; a backup with `--warn-after 0` ends this warning".into()
+}
+
 pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {
     "stop other processes there, or add memory: when memory runs out, the system kills the member".into()
 }

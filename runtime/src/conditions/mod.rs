@@ -10,7 +10,7 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Span, UnixTime,
     message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
@@ -95,6 +95,7 @@ conditions! {
     CONNECTIONS_NEARLY_FULL = warning("connections-nearly-full", connections_nearly_full);
     LOG_NEARLY_FULL = warning("log-nearly-full", log_nearly_full);
     QUOTA_NEARLY_FULL = warning("quota-nearly-full", quota_nearly_full);
+    BACKUP_OVERDUE = warning("backup-overdue", backup_overdue);
     MANY_ELECTIONS = warning("many-elections", many_elections);
     LISTENS_ON_LOOPBACK = warning("listens-on-loopback", listens_on_loopback);
     CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
@@ -160,6 +161,14 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
     let disk = report.host.disk;
     let free = disk.limit.saturating_sub(disk.used);
     (disk.exceeds(90) && free < DISK_FREE_MIN).then(|| format!("its disk is nearly full: {} MiB are free", free >> 20))
+}
+
+fn backup_overdue(report: &Report) -> Option<String> {
+    let (backup, now) = (report.usage.backup?, UnixTime::from_nanos(report.host.unix_ns));
+    (now > backup.overdue_at?).then(|| match backup.time.is_known() {
+        true => format!("a backup is overdue: the last one has the state of {}", backup.time),
+        false => "a backup is overdue: `ios backup --follow` has not stored one yet".to_owned(),
+    })
 }
 
 // ---- Consensus.

@@ -118,6 +118,11 @@ impl Diagnostics {
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
         let help = "The Unix time at which the certificate in use expires, or an intermediate one; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
+        let (backup, now) =
+            (report.usage.backup.filter(|it| it.time.is_known()), iosdb_core::UnixTime::from_nanos(host.unix_ns));
+        let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
+        let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
+        registry.add("ios_backup_age_seconds", help, age);
         // Alerts divide by the quota, so 0 would make them fire.
         let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);
         let help = "The quota `max_state_bytes`; `+Inf` if there is none";
