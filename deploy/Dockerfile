@@ -10,6 +10,8 @@ RUN rustup component add llvm-tools-preview && deploy/build
 
 FROM debian:bookworm-slim
 COPY --from=build /src/target/deploy/ios /usr/local/bin/ios
+# For backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY deploy/ios-single.toml /etc/ios/ios.toml
 RUN useradd --system --uid 999 --home-dir /var/lib/ios ios && install --directory --owner ios --group ios /var/lib/ios
 USER ios

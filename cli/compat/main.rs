@@ -11,6 +11,7 @@
 #[path = "../tests/fixture/mod.rs"]
 mod fixture;
 
+mod archive;
 mod client_port;
 mod differential;
 mod etcd_clients;

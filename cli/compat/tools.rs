@@ -14,8 +14,8 @@ const TARGET_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 
 /// The value of `PATH` for tools.
 pub fn search_path() -> OsString {
-    let local =
-        ["etcd-3.5", "etcd-python/bin", "kubernetes/bin"].map(|directory| Path::new(TARGET_DIR).join(directory));
+    let local = ["etcd-3.5", "etcd-python/bin", "kubernetes/bin", "seaweedfs/bin"]
+        .map(|directory| Path::new(TARGET_DIR).join(directory));
     env::join_paths(local.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
 }
 

@@ -205,13 +205,13 @@ pub enum Command {
         #[arg(long)]
         security: bool,
     },
-    /// Save the state of a running cluster to a file
+    /// Save the state of a running cluster to a file or to S3, once or continuously
     ///
     /// The file holds every write that was acknowledged before the command began. A truncated or damaged file is
     /// always rejected.
     #[command(before_help = "Examples:\n  ios backup ios.backup\n  \
                              ios backup --every 1h --keep 24 /backups/ios.backup\n  \
-                             ios backup - | gzip > ios.backup.gz\n  \
+                             ios backup --follow s3://bucket/ios --keep-for 7d\n  \
                              ios backup inspect ios.backup")]
     Backup(Backup),
     /// Format a data directory for one member of a new cluster with the state of a backup
@@ -219,7 +219,8 @@ pub enum Command {
     /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue at a
     /// number derived from the wall clock, so none is issued twice if the clocks are correct. Leases keep their keys
     /// and get new ids, and their TTLs restart.
-    #[command(before_help = "Example:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios")]
+    #[command(before_help = "Examples:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios\n  \
+                             ios restore s3://bucket/ios --at 2026-12-28T11:40Z --id 0")]
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
     #[command(subcommand)]

@@ -13,10 +13,10 @@ use iosdb_core::{
     Revision, Span,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
     message::{Body, ClientRequest, ReadMode},
-    service::Access,
+    service::{Access, Service},
 };
 use iosdb_net::names;
-use iosdb_store::ProgramName;
+use iosdb_store::{ProgramName, Store};
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -164,6 +164,8 @@ pub struct Connection {
     endpoints: Vec<String>,
     /// True once an endpoint has answered, or [`check_ports`] has passed.
     are_ports_checked: bool,
+    /// Answers reads in place of the cluster.
+    store: Option<Box<Store>>,
 }
 
 pub struct Answer {
@@ -184,7 +186,13 @@ impl Connection {
             timeout: global.timeout,
             endpoints,
             are_ports_checked: false,
+            store: None,
         })
+    }
+
+    /// A client that reads from the state of a backup.
+    pub fn to_store(global: &Global, store: Store) -> Result<Self, CommandError> {
+        Ok(Self { store: Some(Box::new(store)), ..Self::open(global)? })
     }
 
     pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CommandError> {
@@ -199,6 +207,15 @@ impl Connection {
         access: Access,
         requests: impl IntoIterator<Item = Bytes>,
     ) -> Result<Vec<Answer>, CommandError> {
+        if let Some(store) = &self.store {
+            assert_eq!(access, Access::Read, "no command writes to a backup");
+            let answer = |request: Bytes| {
+                let mut reply = Vec::new();
+                store.query(&request, &mut reply);
+                Answer { revision: store.revision(), reply: reply.into() }
+            };
+            return Ok(requests.into_iter().map(answer).collect());
+        }
         let execution_mode = match access {
             Access::Write => ExecutionMode::Write,
             Access::Read => ExecutionMode::Read(self.read_mode),

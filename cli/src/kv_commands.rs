@@ -1,5 +1,6 @@
 //! The commands for keys, leases and revisions. Each sends a request to the store, and prints the answer.
 
+mod archived;
 pub mod arguments;
 mod diff;
 mod delete;
@@ -42,6 +43,9 @@ use std::{
 };
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
+    if let Some(exit) = archived::run(global, command)? {
+        return Ok(exit);
+    }
     // The value is read first, so that a missing file fails before connecting.
     let value = value(command)?;
     let mut connection = Connection::open(global)?;

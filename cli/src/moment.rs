@@ -35,7 +35,7 @@ impl Moment {
             Moment::Revision(revision) => return Ok(revision),
             Moment::Time(time) => time,
         };
-        let ((revision, current), future) = (search(connection, time)?, UnixTime(now().0 + CLOCK_TOLERANCE_MS));
+        let ((revision, current), future) = (search(connection, time)?, future());
         // A change whose time lies in the future may have been made at any time, even long before this moment.
         if revision < current && time < future && search(connection, future)?.0 == revision {
             let why = format!(
@@ -53,6 +53,11 @@ impl Moment {
             Moment::Time(_) => self.revision(connection).map(Revision::next),
         }
     }
+}
+
+/// No correct clock of a leader shows this time yet.
+pub fn future() -> UnixTime {
+    UnixTime(now().0 + CLOCK_TOLERANCE_MS)
 }
 
 fn now() -> UnixTime {

@@ -310,7 +310,7 @@ fn new_segments_and_backups_are_synced_in_pieces() {
     let (mut machine, mut recording) = Machine::new("");
     machine.cluster.start_member(0);
     let mut client = machine.client();
-    (0..22).for_each(|number| put(&mut client, &number.to_string(), &vec![7; 1 << 19]));
+    (0..22).for_each(|number| put(&mut client, &number.to_string(), &crate::fixture::backups::noise(number, 1 << 19)));
     recording.run(&machine.cluster.command(&["backup", machine.root.join("backup").to_str().unwrap()]), None);
     assert!(recording.unsynced_bytes_max() < 10 << 20);
 }

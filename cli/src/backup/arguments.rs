@@ -1,6 +1,11 @@
 //! The options of `ios backup` and `ios restore`.
 
-use crate::options::{MemberArguments, span};
+use super::keys::{Identities, Recipient};
+use crate::{
+    exit::{CommandError, Exit},
+    moment::Moment,
+    options::{MemberArguments, span, span_or_zero},
+};
 use clap::{Args, Subcommand, value_parser};
 use iosdb_core::Span;
 use std::path::PathBuf;
@@ -8,39 +13,78 @@ use std::path::PathBuf;
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Backup {
-    /// The file to write, a pipe, or - for standard output. An old backup is replaced once the new one is complete
-    #[arg(required = true)]
+    /// A file, a directory, s3://BUCKET/PATH, or - for standard output. A file is replaced once the new one is complete
+    #[arg(required = true, value_name = "TARGET")]
     pub file: Option<PathBuf>,
     /// Copy the local state of one member, even if the cluster has no quorum. The latest writes may be missing
     #[arg(long)]
     pub stale: bool,
-    /// Keep running and take a backup at this interval, each in a new file with the date in its name
+    /// Keep running and take a backup at this interval, each in a new file. With --follow, the default is 1h
     #[arg(long, value_name = "TIME", value_parser = span)]
     pub every: Option<Span>,
     /// Write a new file with the date in its name, then delete all such files except the newest N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// Keep running and store every change, so that `ios restore --at` can go back to any moment
+    #[arg(long, conflicts_with_all = ["stale", "keep"])]
+    pub follow: bool,
+    /// With --follow: delete what is not needed to go back this far, such as 7d
+    #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
+    pub keep_for: Option<Span>,
+    /// With --follow: store new changes at this interval, by default 2s
+    #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
+    pub flush_every: Option<Span>,
+    /// Encrypt for this public key from `age-keygen`. May be repeated
+    #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]
+    pub recipient: Vec<Recipient>,
+    /// Make the cluster warn once its last backup is this old; 0 for never. The default suits the schedule
+    #[arg(long, value_name = "TIME", value_parser = span_or_zero, conflicts_with = "stale")]
+    pub warn_after: Option<Span>,
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Check every byte of a backup, and show what it holds
+    /// Check every byte of a backup or an archive, and show what it holds and lacks
     #[command(before_help = "Example:\n  ios backup inspect ios.backup")]
     Inspect {
-        /// The backup, or - for standard input
+        /// A file, a directory, s3://BUCKET/PATH, or - for standard input
+        #[arg(value_name = "TARGET")]
         file: PathBuf,
+        #[command(flatten)]
+        identity: Identity,
     },
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Restore {
-    /// A file from `ios backup` or `etcdctl snapshot save`, or - for standard input. Use the same file for all members
+    /// What `ios backup` or `etcdctl snapshot save` has written, or - for standard input. Use the same for all members
+    #[arg(value_name = "TARGET")]
     pub file: PathBuf,
+    /// The state of an archive at this revision, time or age, instead of its newest one
+    #[arg(long, value_name = "WHEN")]
+    pub at: Option<Moment>,
+    #[command(flatten)]
+    pub identity: Identity,
     #[command(flatten)]
     pub member: MemberArguments,
     /// Leave out the leases and their keys, so that all locks are free at once. Use it for all members or for none
     #[arg(long)]
     pub drop_leases: bool,
+}
+
+#[derive(Args, Clone, Debug, Default)]
+pub struct Identity {
+    /// The file from `age-keygen` with the secret key of an encrypted backup
+    #[arg(long, value_name = "FILE", env = "IOS_IDENTITY")]
+    identity: Option<PathBuf>,
+}
+
+impl Identity {
+    pub(super) fn read(&self) -> Result<Option<Identities>, CommandError> {
+        let Some(path) = &self.identity else { return Ok(None) };
+        let invalid = |error| CommandError::new(Exit::Usage, format!("--identity {}: {error}", path.display()));
+        Identities::read(path).map(Some).map_err(invalid)
+    }
 }

@@ -1,10 +1,12 @@
 //! Backup files: naming and pruning a series of backups, and reading a backup while verifying its checksum.
 
-use super::target::{Target, Writer, directory_of};
-use crate::{
-    exit::{CommandError, Exit},
-    output::notice,
+use super::{
+    input,
+    keys::Identities,
+    location::{Location, directory_of},
+    target::{Target, Writer},
 };
+use crate::{exit::CommandError, output::notice};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
     service::{Machine, Restorer, Service, Snapshotter},
@@ -18,11 +20,12 @@ use iosdb_store::{
     },
 };
 use std::{
-    fs::{self, File},
-    io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},
+    io::{self, BufRead, BufReader, ErrorKind, Read},
     path::{Path, PathBuf},
 };
 
+/// The name of the series of backups in a folder.
+pub const FOLDER_SERIES: &str = "ios.backup";
 /// The size of one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
 /// The length of the date in a file name, such as `20261222T134006Z`.
@@ -38,7 +41,7 @@ pub fn write(
 ) -> Result<Head, CommandError> {
     let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
     let (mut encoder, head_bytes) = Encoder::begin(&head);
-    let mut writer = Writer::open(target)?;
+    let mut writer = Writer::open(target, &[])?;
     writer.write(&head_bytes)?;
     let mut snapshotter = Snapshotter::begin(state, history);
     while !snapshotter.is_finished() {
@@ -53,13 +56,6 @@ pub fn write(
 pub(super) fn io_error(action: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
     let action = format!("{action} {}", path.display());
     move |error| CommandError::system(&action, error)
-}
-
-/// Reads the first line of a backup. `None` if the file is not a backup.
-pub(super) fn read_head(path: &Path) -> Option<Head> {
-    let mut line = Vec::new();
-    BufReader::new(File::open(path).ok()?).take(HEAD_MAX as u64).read_until(b'\n', &mut line).ok()?;
-    Head::parse(&line)
 }
 
 // ---- Series of backups.
@@ -96,24 +92,16 @@ pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
 /// Deletes the oldest backups of a series, so that `keep` remain, including `new_backup`. Files with a later date than
 /// `new_backup` are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
 pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), CommandError> {
-    let directory = directory_of(path);
-    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let entries = entries.map_err(io_error("read", directory))?;
-    let mut names: Vec<String> = entries
-        .into_iter()
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|n| is_in_series(path, n))
-        .collect();
+    let folder = Location::of(directory_of(path))?;
+    let mut names = folder.list()?;
+    names.retain(|name| is_in_series(path, name));
     names.sort_unstable();
     let first_later = names.partition_point(|name| Some(name.as_ref()) <= new_backup.file_name());
     if let Some(later) = names.split_off(first_later).last() {
         notice(format_args!("warning: {later} has a later date than the new backup, and stays. Check the clock"));
     }
     let surplus = names.len().saturating_sub(keep);
-    names[..surplus].iter().try_for_each(|name| {
-        let old = directory.join(name);
-        fs::remove_file(&old).map_err(io_error("delete", &old))
-    })
+    names[..surplus].iter().try_for_each(|name| folder.join(name).delete())
 }
 
 // ---- Reading.
@@ -121,7 +109,7 @@ pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), 
 /// A complete backup with a valid checksum.
 pub struct Backup {
     pub head: Head,
-    /// The length of the file in bytes.
+    /// The length in bytes, without compression.
     pub bytes: u64,
     pub state: Machine<Store>,
     /// The configuration of the cluster from which the backup was taken.
@@ -147,30 +135,15 @@ impl Contents {
     }
 }
 
-/// Opens a backup, or standard input for `-`.
-fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
-    let invalid = |why: &str| Err(CommandError::new(Exit::Usage, why));
-    match path.as_os_str() == "-" {
-        true if io::stdin().is_terminal() => {
-            invalid("standard input is a terminal. Specify a backup file, or pipe one in")
-        }
-        true => Ok(Box::new(io::stdin())),
-        false if path.is_dir() => invalid(&format!("{} is a directory. Name the file of a backup", path.display())),
-        false => Ok(Box::new(File::open(path).map_err(io_error("read", path))?)),
-    }
-}
-
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
-pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, CommandError> {
-    let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
-    let invalid = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
-    let truncated = || invalid("is cut off: its end is missing");
-    let damaged = || invalid("is damaged: its content does not match its checksum");
-    let unreadable = |error: io::Error| match error.kind() {
-        ErrorKind::UnexpectedEof => truncated(),
-        _ => CommandError::system(&format!("read {name}"), error),
-    };
-    let mut input = BufReader::with_capacity(CHUNK_BYTES, open(path)?);
+pub fn read(
+    file: &Location,
+    identities: Option<&Identities>,
+    configuration: &Configuration,
+) -> Result<Backup, CommandError> {
+    let (invalid, damaged, unreadable) =
+        (|why| input::invalid(file, why), || input::damaged(file), input::unreadable(file));
+    let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, identities)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
     let Some(head) = Head::parse(&line) else {
@@ -207,7 +180,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
     let (expected, mut trailer) = (checksum.end(), Vec::new());
     input.take(expected.len() as u64 + 1).read_to_end(&mut trailer).map_err(unreadable)?;
     if trailer.len() < expected.len() {
-        return Err(truncated());
+        return Err(unreadable(ErrorKind::UnexpectedEof.into()));
     }
     let source_configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
@@ -220,6 +193,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn only_the_oldest_backups_of_a_series_are_deleted() {

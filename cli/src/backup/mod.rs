@@ -1,16 +1,24 @@
-//! `ios backup` copies the state of a running cluster to a file; `ios restore` bootstraps a new cluster from it.
+//! `ios backup` copies the state of a running cluster to a target; `ios restore` bootstraps a new cluster from it.
 //!
 //! A backup holds every write that was acknowledged before the command began. The command gets the current revision by
 //! a linearizable read, then requests a snapshot from a member that has reached that revision. It prefers followers,
 //! to keep load off the leader. If the member fails during the copy, the command retries with another member, unless
 //! the target is a stream.
 
+pub mod archive;
 pub mod arguments;
 pub mod file;
+mod follow;
+mod input;
+mod inspect;
+mod keys;
+mod location;
 mod restore;
+mod s3;
 mod snapshot_copy;
 pub mod target;
 
+pub use input::is_backup;
 pub use restore::restore;
 
 use crate::{
@@ -20,25 +28,35 @@ use crate::{
     login::is_denial,
     members::{self, PolledMember},
     options::{Format, Global},
-    output::{data, line, notice},
+    output::notice,
     temporary,
 };
 use arguments::{Backup, BackupCommand};
-use file::{dated_path, delete_oldest};
+use bytes::Bytes;
+use file::{FOLDER_SERIES, dated_path, delete_oldest};
 use iosdb_client::driver::find_cluster;
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationDraft, Revision, Span,
+    ClusterId, Revision, Span, UnixTime,
     message::{Role, Status},
-    service::Access,
+    service::{Access, SnapshotError},
 };
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
-    Transaction, encode_list,
+    Operation, Transaction,
+    archive::{BackupRequest, Object, Point},
+    encode_list,
     files::backup::{Encoder, Head, utc},
 };
+use location::Location;
 use serde_json::json;
 use snapshot_copy::SnapshotCopy;
-use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
+use std::{
+    cmp::Reverse,
+    io,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
 use target::{Target, Writer, remove_abandoned};
 
 /// Delay before the members are queried again.
@@ -50,12 +68,21 @@ const THROTTLE_MAX: Span = Span::millis(50);
 const SERIES_RETRY_DELAY: Span = Span::secs(60);
 /// The command gives up after this many failed copies.
 const FAILED_COPIES_MAX: usize = 6;
+/// The default of `--warn-after` for a single backup, which suits a daily job.
+const WARN_AFTER: Span = Span::secs(48 * 3600);
+/// A backup says within this many bytes where it lies in the stream of changes, or not at all.
+const POINT_WITHIN_BYTES: usize = 1 << 20;
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
-    if let Some(BackupCommand::Inspect { file }) = &arguments.command {
-        return inspect(global, file);
+    if let Some(BackupCommand::Inspect { file, identity }) = &arguments.command {
+        return inspect::run(global, &archive::Archive::open(file, identity)?);
     }
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
+    // Keys of different kinds may not go together, and no retry corrects that.
+    keys::encryptor(&arguments.recipient)?;
+    if arguments.follow {
+        return follow::run(global, arguments, Location::of(path)?);
+    }
     let Some(every) = arguments.every else {
         take_backup(global, arguments, path)?;
         return Ok(Exit::Ok);
@@ -82,23 +109,57 @@ fn wait(duration: Span) {
     thread::sleep(Duration::from_nanos(duration.0));
 }
 
+/// Sends a request about backups, and returns the reply.
+fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, CommandError> {
+    let operation = Operation::Backup(request);
+    let access = if operation.writes() { Access::Write } else { Access::Read };
+    connection.ask(access, encode_list(&[operation]).into()).map(|answer| answer.reply).map_err(|mut error| {
+        if is_denial(&error.message) {
+            error.message += ". A backup needs the role ios:backup";
+        }
+        error
+    })
+}
+
+/// Tells the cluster that it has a new backup. A failure leaves that backup as good as it is.
+fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
+    let planned = arguments.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
+    let request =
+        BackupRequest::Report { time: UnixTime(u64::MAX), warn_after: arguments.warn_after.unwrap_or(planned) };
+    let mut connection = Connection::open(global)?;
+    if let Err(error) = ask(&mut connection, request) {
+        notice(format_args!("warning: the backup is complete, but the cluster has not noted its time: {error}"));
+    }
+    connection.close();
+    Ok(())
+}
+
+/// The name without a date, if the backup is one of a series.
+fn series_of(arguments: &Backup, path: &Path) -> Result<Option<PathBuf>, CommandError> {
+    let location = Location::of(path)?;
+    if location.is_folder() {
+        return location.make_folder().map(|()| Some(path.join(FOLDER_SERIES)));
+    }
+    let is_series = arguments.every.is_some() || arguments.keep.is_some();
+    // An existing file under the undated name is fine: a series never overwrites it.
+    if is_series && !path.is_file() && Target::of(path)?.is_stream() {
+        let message = "--every and --keep write files with a date in the name. Specify a file, not a stream";
+        return Err(CommandError::new(Exit::Usage, message));
+    }
+    Ok(is_series.then(|| path.to_owned()))
+}
+
 /// Takes one backup, and prints its file, revision, member and size.
 fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
-    let is_series = arguments.every.is_some() || arguments.keep.is_some();
-    let undated_path = path;
-    let path = &if is_series { dated_path(undated_path, &utc(unix_ns())) } else { path.to_owned() };
-    if is_series {
-        // Streams are refused. An existing file under the undated name is fine: a series never overwrites it.
-        if !undated_path.is_file() && !matches!(Target::of(undated_path)?, Target::File(_)) {
-            let message = "--every and --keep write files with a date in the name. Specify a file, not a stream";
-            return Err(CommandError::new(Exit::Usage, message));
-        }
-        remove_abandoned(undated_path);
-    }
+    let series = series_of(arguments, path)?.inspect(|series| remove_abandoned(series));
+    let path = &series.as_ref().map_or(path.to_owned(), |series| dated_path(series, &utc(unix_ns())));
     let target = Target::of(path)?;
-    let (head, bytes) = copy_from_any_source(global, arguments.stale, &target)?;
-    if let Some(keep) = arguments.keep {
-        delete_oldest(undated_path, path, keep as usize)?;
+    let Copied { head, bytes, .. } = copy_from_any_source(global, arguments, Destination::Plain(&target))?;
+    if let Some((series, keep)) = series.zip(arguments.keep) {
+        delete_oldest(&series, path, keep as usize)?;
+    }
+    if !arguments.stale {
+        report(global, arguments)?;
     }
     let Head { cluster, member, revision, .. } = &head;
     target.print(&match global.output.unwrap_or(Format::Simple) {
@@ -111,6 +172,20 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
             format!("{}: revision {revision} from {member}, {bytes} bytes", path.display())
         }
     })
+}
+
+#[derive(Clone, Copy)]
+enum Destination<'a> {
+    Plain(&'a Target),
+    /// The archive of this cluster. The name of a base follows from its content.
+    Base(&'a Location, ClusterId),
+}
+
+struct Copied {
+    head: Head,
+    point: Option<Point>,
+    /// The length of the stored file.
+    bytes: u64,
 }
 
 /// A member that can provide a snapshot.
@@ -139,21 +214,28 @@ impl From<CommandError> for CopyError {
     }
 }
 
-/// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do. Returns
-/// the first line of the backup, and the length of the backup in bytes.
-fn copy_from_any_source(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
+/// Copies a snapshot from a member that has reached the current revision. With `--stale`, any member will do.
+fn copy_from_any_source(
+    global: &Global,
+    arguments: &Backup,
+    destination: Destination<'_>,
+) -> Result<Copied, CommandError> {
     let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout)
         .map_err(|error| unreachable(error.to_string()))?;
-    let revision = if is_stale { Revision(0) } else { current_revision(global)? };
+    let revision = if arguments.stale { Revision(0) } else { current_revision(global)? };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
-    let mut writer = Some(Writer::open(target)?);
+    let mut writer = match destination {
+        Destination::Plain(target) => Some(Writer::open(target, &arguments.recipient)?),
+        Destination::Base(_, followed) if followed == cluster => None,
+        Destination::Base(..) => return Err(unreachable("another cluster answers at these addresses".to_owned())),
+    };
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
     let mut errors: Vec<String> = Vec::new();
     loop {
         for source in sources(global, cluster, revision)? {
-            match copy_from(cluster, &source, (target, &mut writer), global.timeout) {
+            match copy_from(cluster, &source, (destination, &mut writer), &arguments.recipient, global.timeout) {
                 Ok(copied) => return Ok(copied),
                 Err(CopyError::File(error)) => return Err(error),
                 Err(CopyError::Member(error)) => {
@@ -199,22 +281,37 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// Copies the snapshot of `source` to `target`. The first attempt takes the writer from `unused_writer`. Retries open
+/// Copies the snapshot of `source`. The first attempt takes the writer from `unused_writer`. Retries open
 /// the target again.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,
-    (target, unused_writer): (&Target, &mut Option<Writer>),
+    (destination, unused_writer): (Destination<'_>, &mut Option<Writer>),
+    recipients: &[keys::Recipient],
     timeout: Span,
-) -> Result<(Head, u64), CopyError> {
-    let copy = SnapshotCopy::begin(cluster, at(source.endpoint.as_str()), source.status.applied, timeout)?;
+) -> Result<Copied, CopyError> {
+    let mut copy = SnapshotCopy::begin(cluster, at(source.endpoint.as_str()), source.status.applied, timeout)?;
     let snapshot = copy.snapshot();
     let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
-    let writer = unused_writer.take().map_or_else(|| Writer::open(target), Ok)?;
-    match write_backup(copy, &head, writer) {
-        Ok(bytes) => Ok((head, bytes)),
+    let (mut encoder, mut first_bytes) = Encoder::begin(&head);
+    let target = match destination {
+        Destination::Plain(target) => target,
+        Destination::Base(folder, _) => &loop {
+            if let Some(point) = encoder.point() {
+                break Target::new_file(folder.join(&Object::Base(point).name(cluster)));
+            }
+            let block = copy.next_block()?.filter(|_| first_bytes.len() < POINT_WITHIN_BYTES);
+            let block = block.ok_or_else(|| io::Error::other("its snapshot is older than the archive"))?;
+            first_bytes.extend(encoder.block(&block).map_err(not_a_snapshot)?);
+        },
+    };
+    let mut writer = unused_writer.take().map_or_else(|| Writer::open(target, recipients), Ok)?;
+    writer.write(&first_bytes)?;
+    let point = encoder.point();
+    match write_backup(copy, encoder, writer) {
+        Ok(bytes) => Ok(Copied { head, point, bytes }),
         // A stream cannot be rewound for a retry.
-        Err(CopyError::Member(error)) if !matches!(target, Target::File(_)) => {
+        Err(CopyError::Member(error)) if target.is_stream() => {
             let (node, endpoint) = (source.status.node, &source.endpoint);
             let message = format!("the backup is cut off: {node} at {endpoint}: {error}. Run the command again");
             Err(CommandError::new(Exit::Unreachable, message).into())
@@ -223,44 +320,19 @@ fn copy_from(
     }
 }
 
-fn write_backup(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
-    let invalid = |_| io::Error::other("the received data is not a snapshot");
-    let (mut encoder, head_bytes) = Encoder::begin(head);
-    writer.write(&head_bytes)?;
+fn not_a_snapshot(_: SnapshotError) -> io::Error {
+    io::Error::other("the received data is not a snapshot")
+}
+
+fn write_backup(mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
     let mut clock = Clock::default();
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
-        writer.write(&encoder.block(&block).map_err(invalid)?)?;
+        writer.write(&encoder.block(&block).map_err(not_a_snapshot)?)?;
         // Sleeps as long as the block took to copy, so that the member has half of the time for its other clients.
         wait(clock.now().since(started).min(THROTTLE_MAX));
         started = clock.now();
     }
-    writer.write(&encoder.finish().map_err(invalid)?)?;
+    writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
     Ok(writer.finish()?)
-}
-
-/// Checks a backup, and shows what it holds.
-fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
-    let default_configuration = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
-    let file::Backup { head, bytes, state, configuration } = file::read(path, &default_configuration)?;
-    let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
-    let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
-    let Head { cluster, member, time, revision, index, .. } = &head;
-    match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(json!({
-            "cluster": cluster.to_string(), "member": member.0, "time": time, "revision": revision.0,
-            "index": index.0, "keys": keys, "leases": leases, "leased_keys": leased_keys, "bytes": bytes,
-            "members": configuration.members.iter().map(|member| member.0).collect::<Vec<_>>(),
-        }))?,
-        Format::Simple | Format::Table | Format::Wide => data(
-            format!(
-                "cluster   {cluster}, members {}\ntaken     {time} from {member}\nrevision  {revision}\n\
-                 keys      {keys}, {bytes} bytes\nleases    {leases}, with {leased_keys} keys\n\
-                 state     whole and undamaged\n",
-                members.join(" ")
-            )
-            .as_bytes(),
-        )?,
-    }
-    Ok(Exit::Ok)
 }

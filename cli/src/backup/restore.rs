@@ -1,13 +1,15 @@
 //! `ios restore` initializes a data directory from a backup, for one of the initial members of a new cluster.
 
 use super::{
+    archive::Archive,
     arguments::Restore,
-    file::{self, Backup, Contents},
+    file::{Backup, Contents},
 };
 use crate::{
     config::Listen,
     connection,
     exit::{CommandError, Exit},
+    moment::Moment,
     options::Global,
     output::notice,
     serve::{data, member_id, write_for_owner},
@@ -22,7 +24,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let config = connection::file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
     let data = data(&arguments.member, id);
-    let Backup { head, state, configuration, .. } = file::read(&arguments.file, &config.configuration)?;
+    let mut archive = Archive::open(&arguments.file, &arguments.identity)?;
+    archive.configuration = config.configuration.clone();
+    let Backup { head, state, configuration, .. } = archive.state_at(arguments.at)?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");
@@ -66,7 +70,13 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ));
     }
     if config.members.len() > 1 {
-        notice("the cluster bootstraps when all its members have been restored from this file and started");
+        // An age, and the newest state of a growing archive, would mean another moment at the next member.
+        let source = match (archive.location.is_folder(), arguments.at) {
+            (false, _) => "from this file".to_owned(),
+            (true, Some(Moment::Time(time))) => format!("with --at {time}"),
+            (true, _) => format!("as of revision {}", head.revision),
+        };
+        notice(format_args!("the cluster bootstraps when all its members have been restored {source} and started"));
     }
     notice(format_args!("start this member: {}", command.text().unwrap_or_else(|| "ios serve".to_owned())));
     Ok(Exit::Ok)

@@ -1,11 +1,19 @@
-//! The target of a backup: a stream, or a file that has a temporary name until it is complete.
+//! The target of a backup: a stream, an object in S3, or a file that has a temporary name until it is complete.
 
-use super::file::{io_error, is_in_series, read_head};
+use super::{
+    file::{io_error, is_in_series},
+    input::{is_backup, is_encrypted},
+    keys::{Recipient, encryptor},
+    location::{Location, directory_of},
+    s3::{S3Path, Upload},
+};
 use crate::{
     exit::{CommandError, Exit},
     output::{data, notice},
     temporary::TemporaryPath,
 };
+use age::stream::StreamWriter;
+use flate2::{Compression, write::GzEncoder};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
     fs::{self, File, Metadata},
@@ -29,11 +37,15 @@ pub enum Target {
     /// A pipe or a character device.
     Stream(PathBuf),
     Stdout,
+    Object(S3Path),
 }
 
 impl Target {
-    /// Classifies a path. Fails if a backup must not overwrite it.
+    /// Classifies a path. Fails if a backup must not overwrite it. Removes what killed backups have left there.
     pub fn of(path: &Path) -> Result<Self, CommandError> {
+        if let Location::S3(object) = Location::of(path)? {
+            return Ok(Self::Object(object));
+        }
         let invalid = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
         let found = fs::metadata(path).ok();
         if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
@@ -48,16 +60,28 @@ impl Target {
                 Ok(Self::Stream(path.to_owned()))
             }
             // An empty file is safe to overwrite; `mktemp` creates such files.
-            Some(found) if !found.is_file() || found.len() > 0 && read_head(path).is_none() => {
+            Some(found) if !found.is_file() || found.len() > 0 && !holds_backup(path) => {
                 invalid("exists and is not a backup. Choose another name".to_owned())
             }
             _ => {
                 let follow = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
                 let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
-                let last = last.filter(|last| !last.is_symlink());
+                let last = last.filter(|last| !last.is_symlink()).inspect(|last| remove_abandoned(last));
                 last.map_or_else(|| invalid("is a loop of symbolic links".to_owned()), |last| Ok(Self::File(last)))
             }
         }
+    }
+
+    /// A file whose name this program has chosen.
+    pub(super) fn new_file(location: Location) -> Self {
+        match location {
+            Location::Local(path) => Self::File(path),
+            Location::S3(object) => Self::Object(object),
+        }
+    }
+
+    pub fn is_stream(&self) -> bool {
+        matches!(self, Self::Stream(_) | Self::Stdout)
     }
 
     /// Prints text for the user, without mixing it into the backup.
@@ -68,6 +92,12 @@ impl Target {
         }
         data(format!("{text}\n").as_bytes())
     }
+}
+
+/// Without its key, only the name tells what an encrypted file is.
+fn holds_backup(path: &Path) -> bool {
+    File::open(path).is_ok_and(is_backup)
+        || path.extension() == Some("backup".as_ref()) && File::open(path).is_ok_and(is_encrypted)
 }
 
 fn terminal_error(path: &Path) -> CommandError {
@@ -84,12 +114,81 @@ fn is_stdout(file: &Metadata) -> bool {
     stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
 }
 
-pub fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+/// A backup or a segment that is being written: compressed with gzip, and then encrypted if there are recipients. An
+/// unfinished one is removed on drop.
+pub(super) struct Writer {
+    compressor: GzEncoder<Vec<u8>>,
+    output: Output,
+    /// For error messages.
+    location: Location,
 }
 
-/// A backup that is being written. An unfinished file is removed on drop.
-pub struct Writer {
+enum Output {
+    Plain(Sink),
+    Encrypted(Box<StreamWriter<Sink>>),
+}
+
+enum Sink {
+    File(FileWriter),
+    Object(Upload),
+}
+
+impl Writer {
+    pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, CommandError> {
+        let (sink, location) = Sink::open(target)?;
+        let output = match encryptor(recipients)? {
+            Some(encryptor) => Output::Encrypted(encryptor.wrap_output(sink).map_err(location.error("write"))?.into()),
+            None => Output::Plain(sink),
+        };
+        Ok(Self { compressor: GzEncoder::new(Vec::new(), Compression::fast()), output, location })
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        self.compressor.write_all(bytes).and_then(|()| self.compressor.flush()).expect("it writes to memory");
+        self.drain()
+    }
+
+    /// Makes the file durable under its name. Returns its length.
+    pub fn finish(mut self) -> Result<u64, CommandError> {
+        self.compressor.try_finish().expect("it writes to memory");
+        self.drain()?;
+        let sink = match self.output {
+            Output::Plain(sink) => sink,
+            Output::Encrypted(output) => output.finish().map_err(self.location.error("write"))?,
+        };
+        match sink {
+            Sink::File(file) => file.finish(),
+            Sink::Object(upload) => upload.finish().map_err(self.location.error("write")),
+        }
+    }
+
+    fn drain(&mut self) -> Result<(), CommandError> {
+        let output: &mut dyn Write = match &mut self.output {
+            Output::Plain(sink) => sink,
+            Output::Encrypted(output) => output,
+        };
+        output.write_all(&std::mem::take(self.compressor.get_mut())).map_err(self.location.error("write"))
+    }
+}
+
+impl Write for Sink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::File(file) => file.write(bytes)?,
+            Self::Object(upload) => upload.write(bytes)?,
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct FileWriter {
     file: File,
     /// The path of the target, for error messages and for the final rename.
     path: PathBuf,
@@ -98,9 +197,12 @@ pub struct Writer {
     written_bytes: u64,
 }
 
-impl Writer {
-    pub fn open(target: &Target) -> Result<Self, CommandError> {
+impl Sink {
+    fn open(target: &Target) -> Result<(Self, Location), CommandError> {
         let (file, path, temporary_file) = match target {
+            Target::Object(object) => {
+                return Ok((Self::Object(Upload::new(object.clone())), Location::S3(object.clone())));
+            }
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
                 // The only way to tell whether a device is a terminal is to open it first.
@@ -111,7 +213,6 @@ impl Writer {
                 (file, path.as_path(), None)
             }
             Target::File(path) => {
-                remove_abandoned(path);
                 let mut name = path.clone().into_os_string();
                 name.push(format!(".{}.part", std::process::id()));
                 let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
@@ -125,20 +226,19 @@ impl Writer {
                 (Ok(file), path.as_path(), Some(temporary_file))
             }
         };
-        Ok(Self {
-            file: file.map_err(io_error("write", path))?,
-            path: path.to_owned(),
-            temporary_file,
-            written_bytes: 0,
-        })
+        let file = file.map_err(io_error("write", path))?;
+        let writer = FileWriter { file, path: path.to_owned(), temporary_file, written_bytes: 0 };
+        Ok((Self::File(writer), Location::Local(path.to_owned())))
     }
+}
 
-    pub fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
-        self.file.write_all(bytes).map_err(io_error("write", &self.path))?;
+impl FileWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)?;
         let before = self.written_bytes;
         self.written_bytes += bytes.len() as u64;
         if self.temporary_file.is_some() && before / SYNC_INTERVAL_BYTES < self.written_bytes / SYNC_INTERVAL_BYTES {
-            self.file.sync_data().map_err(io_error("write", &self.path))?;
+            self.file.sync_data()?;
             // The file will not be read soon, so it should not occupy the page cache.
             #[cfg(target_os = "linux")]
             if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
@@ -149,7 +249,7 @@ impl Writer {
     }
 
     /// Syncs the backup if it is a file, and gives a temporary file its final name. Returns the length of the backup.
-    pub fn finish(self) -> Result<u64, CommandError> {
+    fn finish(self) -> Result<u64, CommandError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
             self.file.sync_all().map_err(io_error("write", &self.path))?;
@@ -166,13 +266,19 @@ impl Writer {
 /// Removes the `.part` files that killed processes left behind while writing `path` or a backup of its series. The file
 /// of a running backup is kept, because the backup holds a lock on it.
 pub fn remove_abandoned(path: &Path) {
+    remove_unlocked_parts(directory_of(path), |name| {
+        path.file_name() == Some(name.as_ref()) || is_in_series(path, name)
+    });
+}
+
+pub(super) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
     let is_unfinished = |name: &str| {
-        name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {
-            pid.parse::<u32>().is_ok() && (path.file_name() == Some(name.as_ref()) || is_in_series(path, name))
-        })
+        name.strip_suffix(".part")
+            .and_then(|name| name.rsplit_once('.'))
+            .is_some_and(|(name, pid)| pid.parse::<u32>().is_ok() && is_ours(name))
     };
     // An unreadable directory is ignored here. The error surfaces when the backup is written.
-    for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if is_unfinished(&entry.file_name().to_string_lossy())
             && entry.file_type().is_ok_and(|kind| kind.is_file())
             && let Ok(file) = File::options().write(true).open(entry.path())
@@ -196,7 +302,7 @@ mod tests {
         fs::write(&path, b"precious").unwrap();
         assert!(Target::of(&path).err().unwrap().message.contains("is not a backup"));
         let path = root.path().join("all.ios");
-        let mut writer = Writer::open(&Target::of(&path).unwrap()).unwrap();
+        let mut writer = Writer::open(&Target::of(&path).unwrap(), &[]).unwrap();
         writer.write(b"half of it").unwrap();
         remove_abandoned(&path);
         assert!(!path.exists() && fs::read_dir(root.path()).unwrap().count() == 2, "a running backup keeps its file");

@@ -1,6 +1,7 @@
 //! The arguments of the commands for keys, leases and revisions.
 
 use crate::{
+    backup::arguments::Identity,
     config::check_address,
     exit::{CommandError, Exit},
     moment::Moment,
@@ -37,6 +38,8 @@ pub enum KvCommand {
         count_only: bool,
         #[command(flatten)]
         selection: Selection,
+        #[command(flatten)]
+        source: FromArchive,
     },
     /// Write a value under a key
     #[command(before_help = "Examples:\n  ios put greeting 'hello, world'\n  ios put photo --file photo.png\n  \
@@ -156,6 +159,7 @@ pub enum KvCommand {
         before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz\n  \
                        ios export --etcd http://10.0.0.7:2379 --replace"
     )]
+    #[command(mut_arg("archive", |archive| archive.conflicts_with("address")))]
     Export {
         /// Only keys with this prefix
         #[arg(conflicts_with = "address")]
@@ -163,6 +167,8 @@ pub enum KvCommand {
         /// Print the state as it was at this revision (17), age (10m) or time (2026-12-28T11:40Z)
         #[arg(long, visible_alias = "rev", value_name = "WHEN", conflicts_with = "address")]
         at: Option<Moment>,
+        #[command(flatten)]
+        source: FromArchive,
         #[command(flatten)]
         etcd: Etcd,
         /// Overwrite the keys in etcd, and delete those that Ios does not have
@@ -379,6 +385,8 @@ pub struct Revert {
     #[arg(long, value_name = "WHEN")]
     pub to: Moment,
     #[command(flatten)]
+    pub source: FromArchive,
+    #[command(flatten)]
     pub options: UndoOptions,
 }
 
@@ -467,6 +475,8 @@ pub struct History {
     /// Show at most this many changes; 100 by default, unless there is --from
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
+    #[command(flatten)]
+    pub source: FromArchive,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -482,6 +492,15 @@ pub struct Diff {
     /// The newer state; the current one by default
     #[arg(long, value_name = "WHEN")]
     pub to: Option<Moment>,
+}
+
+#[derive(Args, Clone, Debug, Default)]
+pub struct FromArchive {
+    /// Read the past from this target of `ios backup`, not from the cluster
+    #[arg(long, value_name = "TARGET")]
+    pub archive: Option<PathBuf>,
+    #[command(flatten)]
+    pub identity: Identity,
 }
 
 impl KvCommand {

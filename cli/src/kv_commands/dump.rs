@@ -17,13 +17,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::driver::find_cluster;
-use iosdb_core::{LeaseId, Revision, Span, service::Access};
+use iosdb_core::{ClusterId, LeaseId, Revision, Span, service::Access};
 use iosdb_store::{
     Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, Reply, encode, encode_list,
-    files::{
-        backup,
-        export::{self, FORMAT},
-    },
+    files::export::{self, FORMAT},
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -57,6 +54,15 @@ pub fn export(
 ) -> Result<Exit, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
     let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
+    export_of(cluster, connection, prefix, at)
+}
+
+pub fn export_of(
+    cluster: ClusterId,
+    connection: &mut Connection,
+    prefix: &[u8],
+    at: Option<u64>,
+) -> Result<Exit, CommandError> {
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
     let (mut exported, mut omitted) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
@@ -180,16 +186,16 @@ struct Reader<'f> {
 impl<'f> Reader<'f> {
     /// Opens an export and reads its first line.
     fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
+        let is_backup = file.rewind().is_ok() && crate::backup::is_backup(file);
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
         let header = ExportHeader { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line_number: 0, header, keys: 0, last_key: None };
-        let text = reader.require_line()?;
-        if backup::Head::parse(&text).is_some() {
-            return Err(
-                reader.error_at_line("this is a backup, which bootstraps a new cluster: see `ios restore --help`")
-            );
+        if is_backup {
+            let why = "is a backup, which bootstraps a new cluster: see `ios restore --help`";
+            return Err(CommandError::new(Exit::NotDone, format!("{} {why}", reader.name)));
         }
+        let text = reader.require_line()?;
         let fields = reader.fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
             return Err(reader.error_at_line(&format!("the first line of an export has \"format\":\"{FORMAT}\"")));

@@ -48,24 +48,41 @@ pub(super) fn read_pages(
     }
 }
 
-pub fn run(connection: &mut Connection, global: &Global, arguments: &History) -> Result<Exit, CommandError> {
-    let (format, mut range_end) = (global.output.unwrap_or(Format::Table), Vec::new());
-    let query = ChangeQuery {
-        keys: match arguments.prefix.of(arguments.key.as_ref())? {
-            Some(prefix) => Keys::with_prefix(prefix, b"", &mut range_end),
-            None => Keys::One(arguments.key.as_deref().unwrap_or_default().as_bytes()),
-        },
-        first: arguments.from.map_or(Ok(Revision(0)), |from| from.first_change(connection))?,
-        last: Revision(moment::resolve(arguments.to, connection)?.unwrap_or(u64::MAX)),
-        newest_first: true,
-        cursor: None,
-        limit: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
-        value_bytes: if format == Format::Table { SHOWN_BYTES } else { u32::MAX },
-        previous: format == Format::Json,
-    };
-    let (mut widths, mut is_empty) = ([0; 6], true);
-    let end = read_pages(connection, query, |changes| {
-        let is_first = !changes.is_empty() && std::mem::take(&mut is_empty);
+pub(super) struct Printer {
+    format: Format,
+    widths: [usize; 6],
+    pub is_empty: bool,
+}
+
+impl Printer {
+    pub fn new(global: &Global) -> Self {
+        Self { format: global.output.unwrap_or(Format::Table), widths: [0; 6], is_empty: true }
+    }
+
+    /// The query for the changes of all revisions.
+    pub fn query<'a>(
+        &self,
+        arguments: &'a History,
+        range_end: &'a mut Vec<u8>,
+    ) -> Result<ChangeQuery<'a>, CommandError> {
+        Ok(ChangeQuery {
+            keys: match arguments.prefix.of(arguments.key.as_ref())? {
+                Some(prefix) => Keys::with_prefix(prefix, b"", range_end),
+                None => Keys::One(arguments.key.as_deref().unwrap_or_default().as_bytes()),
+            },
+            first: Revision(0),
+            last: Revision(u64::MAX),
+            newest_first: true,
+            cursor: None,
+            limit: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
+            value_bytes: if self.format == Format::Table { SHOWN_BYTES } else { u32::MAX },
+            previous: self.format == Format::Json,
+        })
+    }
+
+    pub fn print(&mut self, changes: &[StampedEvent<'_>]) -> Result<(), CommandError> {
+        let format = self.format;
+        let is_first = !changes.is_empty() && std::mem::take(&mut self.is_empty);
         if format == Format::Json {
             return data(
                 &changes.iter().flat_map(|change| format!("{}\n", to_json(change)).into_bytes()).collect::<Vec<_>>(),
@@ -74,8 +91,19 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &History) ->
         let heading = ["REVISION", "TIME", "AUTHOR", "CHANGE", "KEY", "VALUE"].map(str::to_owned).to_vec();
         let heading = Some(heading).filter(|_| is_first && format != Format::Simple);
         let rows: Vec<_> = heading.into_iter().chain(changes.iter().map(|change| row(change, format))).collect();
-        data(aligned(&mut widths, &rows).as_bytes())
-    })?;
+        data(aligned(&mut self.widths, &rows).as_bytes())
+    }
+}
+
+pub fn run(connection: &mut Connection, global: &Global, arguments: &History) -> Result<Exit, CommandError> {
+    let (mut printer, mut range_end) = (Printer::new(global), Vec::new());
+    let query = ChangeQuery {
+        first: arguments.from.map_or(Ok(Revision(0)), |from| from.first_change(connection))?,
+        last: Revision(moment::resolve(arguments.to, connection)?.unwrap_or(u64::MAX)),
+        ..printer.query(arguments, &mut range_end)?
+    };
+    let end = read_pages(connection, query, |changes| printer.print(changes))?;
+    let is_empty = printer.is_empty;
     if is_empty {
         notice("no change found");
     } else if !end.has_times {

@@ -50,6 +50,7 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
 
 fn get(key: &str) -> KvCommand {
     KvCommand::Get {
+        source: Default::default(),
         key: Some(key.into()),
         raw: false,
         end: None,
@@ -173,7 +174,16 @@ fn a_key_is_created_only_if_it_is_absent() {
 fn raw_output_is_only_the_value_bytes() {
     let get = |key: &str| {
         let (key, prefix, selection) = (Some(key.into()), Prefix::default(), Selection::default());
-        KvCommand::Get { key, end: None, raw: true, prefix, from_key: false, count_only: false, selection }
+        KvCommand::Get {
+            source: Default::default(),
+            key,
+            end: None,
+            raw: true,
+            prefix,
+            from_key: false,
+            count_only: false,
+            selection,
+        }
     };
     check(
         &get("a"),

@@ -51,6 +51,10 @@ pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> R
 }
 
 pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
+    if let Some(archive) = arguments.source.open()? {
+        let mut source = super::archived::connect(global, archive.state_at(Some(arguments.to))?)?;
+        return revert_from(connection, global, arguments, Some(&mut source), Revision(0));
+    }
     let at = arguments.to.revision(connection)?;
     if at == Revision(0) {
         return Err(CommandError::new(Exit::Usage, "revisions begin at 1, which is the empty store"));
@@ -59,7 +63,7 @@ pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) 
 }
 
 /// Reverts to revision `at` of `source`, or of the cluster itself.
-pub fn revert_from(
+fn revert_from(
     connection: &mut Connection,
     global: &Global,
     Revert { prefix, all, options, .. }: &Revert,

@@ -247,7 +247,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     for member in connection::file(global)?.members {
-        let file = if matches!(target, Target::File(_)) { text(to) } else { "FILE".to_owned() };
+        let file = if target.is_stream() { "FILE".to_owned() } else { text(to) };
         let config = global.config.as_deref().map_or("FILE".to_owned(), text);
         let program = quoted(&program());
         notice(format_args!("  {program} restore {file} --id {} --config {config} --data DIRECTORY", member.id.0));

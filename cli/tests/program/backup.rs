@@ -4,7 +4,7 @@ use crate::{
     claims::RunningCommand,
     fixture::{
         Cluster, IOS, assert_success,
-        backups::{blank, delete_a_secret, has_no_secret, restored},
+        backups::{blank, decompressed, delete_a_secret, has_no_secret, restored},
         clean, eventually,
         pages::{lines, transcript},
     },
@@ -194,7 +194,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let intact = fs::read(&file).unwrap();
+    let (compressed, intact) = (fs::read(&file).unwrap(), decompressed(&file));
     assert_eq!(intact.len() % 512, 32);
     let damaged = cluster.root.path().join("damaged.ios");
     let assert_refused = |content: &[u8], why: &str, case: &str| {
@@ -212,6 +212,12 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     }
     for length in [0, 1, head - 1, head, head + 1, end - 200, end - 33, end - 32, end - 1] {
         assert_refused(&intact[..length], " is ", &format!("{length} of {end} bytes"));
+    }
+    for offset in [0, 20, compressed.len() - 5, compressed.len() - 1] {
+        let mut content = compressed.clone();
+        content[offset] ^= 0xff;
+        assert_refused(&content, " is ", &format!("compressed byte {offset}"));
+        assert_refused(&compressed[..offset], " is ", &format!("{offset} compressed bytes"));
     }
     assert_refused(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
     assert_refused(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
@@ -293,7 +299,8 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     let mut sender = None;
     eventually("the backup begins or ends", || {
         let mut line = String::new();
-        let read = fs::File::open(&part).and_then(|part| BufReader::new(part).read_line(&mut line));
+        let read = fs::File::open(&part)
+            .and_then(|part| BufReader::new(flate2::read::GzDecoder::new(part)).read_line(&mut line));
         let head: Option<serde_json::Value> = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         sender = head.and_then(|head| head["member"].as_u64());
         sender.is_some() || backup.try_wait().unwrap().is_some()
@@ -409,6 +416,7 @@ fn backups_go_through_streams_and_links() {
         "IOS backup /dev/stdout | IOS backup inspect /dev/stdin",
         "IOS backup /dev/stdout --json > redirected; IOS backup inspect redirected",
         "mkfifo pipe; IOS backup pipe & IOS backup inspect pipe; wait $!; test -p pipe",
+        "IOS backup made/; IOS backup made; IOS restore made --id 0 --data newest; IOS backup inspect made",
         "touch empty; IOS backup empty; IOS backup inspect empty",
         "IOS backup link; IOS backup link; test -L link; IOS backup inspect folder/real",
         "IOS backup - | tee piped | IOS restore - --id 0 --data new; IOS backup inspect piped",
@@ -417,13 +425,14 @@ fn backups_go_through_streams_and_links() {
         assert!(exit == 0 && output.contains("whole and undamaged"), "{line}: {output}");
     }
     for (line, why) in [
-        ("IOS backup folder", "such as folder/ios.backup"),
-        ("IOS backup folder/ --keep 1", "is a directory"),
+        ("IOS backup missing/folder/", "cannot make the directory"),
+        ("IOS backup gs://bucket", "neither a local path nor"),
+        ("IOS backup - --follow", "Specify a directory"),
         ("IOS backup - --keep 1", "not a stream"),
         ("ln -s loop loop; IOS backup loop", "a loop of symbolic links"),
         ("IOS backup /dev/full", "No space left"),
         ("IOS backup inspect folder", "Name the file of a backup"),
-        ("head -c 300 piped | IOS backup inspect -", "standard input is cut off"),
+        ("head -c 200 piped | IOS backup inspect -", "standard input is cut off"),
     ] {
         let (output, exit) = shell(&cluster, line);
         assert!(exit != 0 && output.contains(why), "{line}: {output}");
@@ -491,7 +500,9 @@ fn backup_page_commands_work() {
     let mut new = blank(3);
     fs::copy(new.config(), root.path().join("ios.toml")).unwrap();
     let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
-    let [periodic_backup, restore, _serve] = commands[..] else { panic!("other commands than expected: {commands:?}") };
+    let [periodic_backup, restore, _serve, ..] = commands[..] else {
+        panic!("other commands than expected: {commands:?}")
+    };
     for id in 0..3 {
         let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new.data(id)));
         run(&new, &line);

@@ -6,6 +6,7 @@
 mod fixture;
 
 mod doctor_advice;
+mod archive;
 mod backup;
 mod bad_input;
 mod bench;

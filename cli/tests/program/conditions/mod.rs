@@ -384,3 +384,21 @@ fn certificate_expiry_is_reported() {
     assert_reported(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
 }
+
+#[test]
+fn a_backup_is_overdue_until_the_next_one() {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    let age = || -> f64 {
+        metrics(&cluster, 0)
+            .lines()
+            .find_map(|line| line.strip_prefix("ios_backup_age_seconds ")?.parse().ok())
+            .unwrap()
+    };
+    assert!(age().is_infinite());
+    cluster.ios(&["backup", "/dev/null", "--warn-after", "100ms"]);
+    assert_reported(&cluster, 0, "backup-overdue");
+    assert!((0.1..600.0).contains(&age()));
+    cluster.ios(&["backup", "/dev/null", "--warn-after", "0"]);
+    await_metric(&cluster, 0, "backup-overdue", 0);
+}

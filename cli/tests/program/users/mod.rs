@@ -4,7 +4,9 @@ mod doors;
 mod usage;
 
 use crate::fixture::{
-    Cluster, IOS, assert_success, backups, clean, code_and_text, eventually,
+    Cluster, IOS,
+    archive::{Archive, moment},
+    assert_success, backups, clean, code_and_text, eventually,
     http::ask,
     pages::{script, transcript},
 };
@@ -129,10 +131,12 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
         let is_line = |line: &str| [r#""audit""#, message, detail].iter().all(|part| line.contains(part));
         assert!(log.lines().any(is_line) && !log.contains("argon2"), "{message}: {log}");
     }
+    let backup = backups::decompressed(backup.as_ref());
+    fs::write(cluster.root.path().join("decompressed"), &backup).unwrap();
     let mut search = Command::new("grep");
     search.args(["-r", "-l", "-e", "marker-", "-e", &secret]).arg(cluster.root.path());
     assert_eq!(code_and_text(&mut search), (1, String::new()));
-    assert!(fs::read(backup).unwrap().windows(9).any(|bytes| bytes == b"$argon2id"));
+    assert!(backup.windows(9).any(|bytes| bytes == b"$argon2id"));
 }
 
 #[test]
@@ -234,4 +238,22 @@ fn undo_and_the_list_of_locks_keep_to_the_keys_of_their_user() {
         let (_, answer) = run("ada", &[line, &["--prefix", "a/"]].concat());
         assert!(answer.contains(part) && !answer.contains("secret"), "{answer}");
     }
+}
+
+#[test]
+fn the_role_backup_follows_a_cluster_whose_archive_has_its_later_users() {
+    let (cluster, _) = protected(1);
+    let variables = vec![("IOS_USER", "eve".into()), ("IOS_PASSWORD", "marker-eve".into())];
+    let archive = Archive { target: cluster.root.path().join("archive").display().to_string(), variables };
+    archive.expect(&cluster, "backup --follow TARGET", 4, "needs the role ios:backup");
+    as_root(&cluster, &["user", "grant", "eve", "ios:backup"]);
+    let _follower = archive.follow(&cluster, "--flush-every 200ms");
+    as_root(&cluster, &["user", "add", "bob"]);
+    as_root(&cluster, &["user", "grant", "bob", "root"]);
+    let before = moment();
+    as_root(&cluster, &["user", "delete", "bob"]);
+    archive.catch_up(&cluster);
+    let restored = archive.restore(1, &format!("--at {before}"));
+    assert_success(&command_of(&restored, "bob", &["put", "a", "1"]).output().unwrap());
+    archive.expect(&restored, "get a", 4, "permission denied");
 }

@@ -1,0 +1,303 @@
+//! Backups and archives with SeaweedFS as the S3 server, and with the keys and the program of `age`.
+
+use crate::{
+    fixture::{
+        Cluster, Process, TIMEOUT,
+        archive::{Archive, moment},
+        backups::{blank, noise},
+        certificates::write_certificates,
+        eventually, eventually_within, unique_loopback_address,
+    },
+    tools::{require, tool},
+};
+use iosdb_client::{Entry, Store};
+use iosdb_core::{Span, UnixTime};
+use iosdb_store::archive::Object;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs, io,
+    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    process::{Command, Stdio},
+    sync::{
+        Arc, Mutex, RwLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
+
+const IDENTITIES: &str = r#"{"identities": [
+    {"name": "ios", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}]}"#;
+
+/// A server with the bucket `bucket`. It speaks HTTP at port 8333, and HTTPS at 8443.
+struct S3 {
+    _server: Process,
+    root: tempfile::TempDir,
+    host: Ipv4Addr,
+    /// The public key for the file `age.key`.
+    recipient: String,
+}
+
+impl S3 {
+    fn start() -> Self {
+        let (root, host) = (tempfile::tempdir().unwrap(), unique_loopback_address());
+        fs::write(root.path().join("s3.json"), IDENTITIES).unwrap();
+        write_certificates(root.path(), vec![host.to_string()]);
+        // The parts of a server talk through sockets in /tmp that are named by their ports, whatever the host is.
+        static NEXT_PORT: AtomicU64 = AtomicU64::new(7600);
+        let ports = ["master.port", "volume.port", "filer.port", "s3.port.grpc"]
+            .map(|name| format!("-{name}={}", NEXT_PORT.fetch_add(1, Relaxed)));
+        let line = format!(
+            "-logtostderr server -dir=. -ip={host} -ip.bind={host} -master.peers=none -master.volumeSizeLimitMB=64 \
+             -volume.max=100 -volume.minFreeSpace=0 -filer.localSocket=filer.socket -s3 -s3.localSocket=s3.socket \
+             -s3.config=s3.json -s3.port.https=8443 -s3.cert.file=cert -s3.key.file=key -master.telemetry=false"
+        );
+        let server =
+            Process::start(tool("weed").args(line.split(' ')).args(ports).current_dir(&root).stderr(Stdio::null()));
+        let keygen = |arguments: [&str; 2]| require(tool("age-keygen").args(arguments).current_dir(&root));
+        let [.., recipient] = [["-o", "other.key"], ["-o", "age.key"], ["-y", "age.key"]].map(keygen);
+        let s3 = Self { _server: server, root, host, recipient };
+        for (path, options) in [("", "-X PUT"), ("/ready", "-T ca")] {
+            eventually_within(6 * TIMEOUT, "S3 is ready", || {
+                thread::sleep(Duration::from_millis(200));
+                s3.curl(path, options).output().unwrap().status.success()
+            });
+        }
+        s3
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.root.path().join(name).display().to_string()
+    }
+
+    fn curl(&self, path: &str, options: &str) -> Command {
+        let mut curl = tool("curl");
+        curl.args(["-fsS", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "id:secret", "--noproxy", "*"]);
+        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]).args(options.split_whitespace());
+        curl.arg(format!("http://{}:8333/bucket{path}", self.host)).current_dir(&self.root);
+        curl
+    }
+
+    fn archive(&self, path: &str, endpoint: String) -> Archive {
+        let variables = vec![
+            ("AWS_ENDPOINT_URL_S3", endpoint),
+            ("AWS_ACCESS_KEY_ID", "id".into()),
+            ("AWS_SECRET_ACCESS_KEY", "secret".into()),
+            ("AWS_SESSION_TOKEN", String::new()),
+            ("NO_PROXY", "*".into()),
+            ("SSL_CERT_FILE", self.file("ca")),
+            ("IOS_IDENTITY", self.file("age.key")),
+        ];
+        Archive { target: format!("s3://bucket/{path}"), variables }
+    }
+}
+
+#[test]
+fn a_large_backup_goes_to_s3_over_tls_and_age_reads_it() {
+    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
+    let (folder, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
+    // The first page of the listing has a thousand names, and so no backup.
+    require(&mut s3.curl(&format!("{folder}/[1-1000]"), "-X PUT"));
+    archive.expect(&cluster, "put small 1", 0, "");
+    archive.expect(&cluster, "backup TARGET/ios-20010101T000000Z.backup", 0, "revision 2");
+    for _ in 0..2 {
+        archive.expect(&cluster, &format!("backup replaced.backup --recipient {}", s3.recipient), 0, "");
+    }
+    // The upload has two parts.
+    (0..6).for_each(|key| _ = store.put(key.to_string(), noise(key, 1 << 20)).unwrap());
+    let printed = archive.expect(&cluster, &format!("backup TARGET --keep 1 --recipient {}", s3.recipient), 0, "");
+    assert!(!archive.expect(&cluster, "backup inspect TARGET", 0, "7 keys").contains("ios-2001"));
+    assert!(entries(&archive.restore(1, "")) == entries(&cluster));
+
+    let name = printed[archive.target.len()..].split(':').next().unwrap();
+    require(&mut s3.curl(&format!("{folder}{name}"), "-o ours"));
+    let script = "age -d -i age.key ours > ours.gz; gzip -dc ours.gz > plain; age -e -i age.key plain > theirs";
+    require(tool("sh").args(["-ec", script]).current_dir(&s3.root));
+    archive.expect(&cluster, &format!("backup inspect {}", s3.file("theirs")), 0, "keys      7");
+    archive.expect(&cluster, &format!("backup {}", s3.file("theirs")), 2, "exists and is not a backup");
+
+    archive.expect(&cluster, "backup inspect s3://missing", 1, "NoSuchBucket");
+    archive.variables.retain(|(name, _)| *name != "IOS_IDENTITY");
+    archive.expect(&cluster, "backup inspect TARGET", 2, "is encrypted. Specify its key with --identity");
+    archive.variables.push(("AWS_SECRET_ACCESS_KEY", "wrong".into()));
+    archive.expect(&cluster, "backup --follow TARGET", 1, "Check AWS_ACCESS_KEY_ID");
+    write_certificates(cluster.root.path(), Vec::new());
+    archive.variables.push(("SSL_CERT_FILE", "ca".into()));
+    archive.expect(&cluster, "backup inspect TARGET", 1, "invalid peer certificate");
+}
+
+// ---- The disaster.
+
+fn client(cluster: &Cluster) -> Store {
+    Store::new(cluster.client_addresses(), 3 * TIMEOUT).unwrap()
+}
+
+/// All keys with their values, revisions and versions, and whether they have a lease.
+fn entries(cluster: &Cluster) -> Vec<Entry> {
+    let mut entries = client(cluster).range("").entries().unwrap();
+    entries.iter_mut().for_each(|(_, value)| value.lease.0 = value.lease.0.min(1));
+    entries
+}
+
+/// The network between the follower and S3.
+#[derive(Default)]
+struct Link {
+    is_cut: bool,
+    open: Vec<TcpStream>,
+    refused: u32,
+}
+
+fn relay(s3: &S3) -> (String, Arc<Mutex<Link>>) {
+    let (host, listener) = (s3.host, TcpListener::bind((s3.host, 0)).unwrap());
+    let (endpoint, shared) = (format!("http://{}", listener.local_addr().unwrap()), Arc::<Mutex<Link>>::default());
+    let link = shared.clone();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            let mut link = link.lock().unwrap();
+            if link.is_cut {
+                link.refused += 1;
+                continue;
+            }
+            let far = TcpStream::connect((host, 8333)).unwrap();
+            for ends in [[&near, &far], [&far, &near]] {
+                let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
+                to.set_nodelay(true).unwrap();
+                thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+            link.open.push(near);
+        }
+    });
+    (endpoint, shared)
+}
+
+/// Four clients that write until it is dropped. They pause only while the state of a moment is noted.
+#[derive(Default)]
+struct Load {
+    pause: RwLock<()>,
+    writes: AtomicU64,
+}
+
+impl Load {
+    fn start(cluster: &Cluster) -> Arc<Self> {
+        let shared = Arc::<Self>::default();
+        for _ in 0..4 {
+            let (load, store) = (Arc::downgrade(&shared), client(cluster));
+            thread::spawn(move || {
+                while load.upgrade().is_some_and(|load| load.write(&store)) {
+                    thread::sleep(Duration::from_millis(25));
+                }
+            });
+        }
+        shared
+    }
+
+    fn write(&self, store: &Store) -> bool {
+        let (_writing, number) = (self.pause.read().unwrap(), self.writes.fetch_add(1, Relaxed));
+        let (key, value) = (format!("key/{}", number % 211), number.to_string());
+        match number % 20 {
+            0 => store.range(key).delete().is_ok(),
+            1 => store.grant(100 * TIMEOUT).and_then(|lease| store.put_with_lease(key, value, lease)).is_ok(),
+            2..8 => store.increment("counter", 1).is_ok(),
+            _ => store.put(key, value).is_ok(),
+        }
+    }
+
+    /// Four moments with different states.
+    fn moments(&self, cluster: &Cluster) -> [(String, Vec<Entry>); 4] {
+        [(); 4].map(|()| {
+            let before = self.writes.load(Relaxed);
+            eventually("the clients write", || self.writes.load(Relaxed) > before + 20);
+            let _paused = self.pause.write().unwrap();
+            (moment(), entries(cluster))
+        })
+    }
+}
+
+/// Returns how long before the end of the cluster its archive ends.
+fn play_disaster(options: &str) -> Span {
+    let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
+    let ((endpoint, link), options) = (relay(&s3), format!("{options} --recipient {}", s3.recipient));
+    let (archive, load) = (s3.archive("ios", endpoint), Load::start(&cluster));
+    let follower = archive.follow(&cluster, &options);
+    let mut moments = load.moments(&cluster).to_vec();
+
+    // The follower is killed, and so is the leader.
+    drop(follower);
+    moments.extend(load.moments(&cluster));
+    let (follower, leader) = (archive.follow(&cluster, &options), cluster.leader());
+    cluster.kill(leader);
+    cluster.start_member(leader);
+    moments.extend(load.moments(&cluster));
+
+    // It is cut off for longer than one upload tries.
+    link.lock().unwrap().is_cut = true;
+    link.lock().unwrap().open.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+    moments.extend(load.moments(&cluster));
+    eventually("an upload fails", || link.lock().unwrap().refused > 3);
+    link.lock().unwrap().is_cut = false;
+    archive.catch_up(&cluster);
+    archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
+
+    // It hangs while the history is compacted.
+    kill_process(Pid::from_child(&follower.0), Signal::STOP).unwrap();
+    cluster.ios(&["cluster", "set", "history_bytes=1"]);
+    let [.., (lost, _)] = load.moments(&cluster);
+    cluster.ios(&["cluster", "set", "history_bytes=1000000000"]);
+    kill_process(Pid::from_child(&follower.0), Signal::CONT).unwrap();
+    archive.catch_up(&cluster);
+    moments.extend(load.moments(&cluster));
+    archive.catch_up(&cluster);
+
+    // Everything but S3 is destroyed, in the middle of the load.
+    thread::sleep(Duration::from_millis(1500));
+    let end: UnixTime = moment().parse().unwrap();
+    drop((follower, cluster, load));
+
+    let machine = blank(1);
+    assert_eq!((moments.len(), archive.inspect(&machine)["gaps"].as_array().unwrap().len()), (20, 1));
+    archive.expect(&machine, &format!("restore TARGET --id 0 --at {lost}"), 4, "it has a gap");
+    for moments in moments.chunks(10) {
+        let clusters: Vec<_> = moments.iter().map(|(time, _)| archive.restore(1, &format!("--at {time}"))).collect();
+        moments.iter().zip(&clusters).for_each(|((time, state), new)| assert_eq!(entries(new), *state, "{time}"));
+    }
+    let last_change = archive.restore(3, "").ios(&["history", "counter", "--limit", "1", "--json"]);
+    let last_change: serde_json::Value = serde_json::from_str(&last_change).unwrap();
+    check_errors(&s3, &archive, &machine, &moments[19].0);
+    end.since(last_change["time"].as_str().unwrap().parse().unwrap())
+}
+
+/// Uses a wrong key, and then damages and deletes the segment with the last change before `time`.
+fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
+    let restore = format!("restore TARGET --id 0 --data new --at {time}");
+    archive.expect(machine, &format!("{restore} --identity {}", s3.file("other.key")), 2, "encrypted for another key");
+    let listing = require(&mut s3.curl("", ""));
+    let is_needed = |name: &&str| match Object::parse(name) {
+        Some((_, Object::Segment(it))) => it.start.position < it.end.position && it.start.time < time.parse().unwrap(),
+        _ => false,
+    };
+    let path = format!("/ios/{}", listing.split(['/', '<']).filter(is_needed).max().unwrap());
+    require(&mut s3.curl(&path, "-o segment"));
+    let mut content = fs::read(s3.file("segment")).unwrap();
+    *content.iter_mut().nth_back(30).unwrap() ^= 1;
+    fs::write(s3.file("segment"), content).unwrap();
+    for (options, why) in [("-T segment", format!("{path} is damaged")), ("-X DELETE", "gap".to_owned())] {
+        require(&mut s3.curl(&path, options));
+        archive.expect(machine, &restore, 4, &why);
+        archive.expect(machine, "backup inspect TARGET", 4, &why);
+        assert_eq!(archive.inspect(machine)["gaps"].as_array().unwrap().len(), 2);
+    }
+    assert!(!machine.root.path().join("new").exists());
+}
+
+#[test]
+fn twenty_moments_are_restored_from_s3_after_a_disaster() {
+    play_disaster("--flush-every 500ms");
+}
+
+#[test]
+fn timed_a_disaster_loses_at_most_five_seconds() {
+    let lost = play_disaster("");
+    println!("lost: {lost}");
+    assert!(lost <= Span::secs(5));
+}

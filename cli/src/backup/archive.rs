@@ -1,0 +1,136 @@
+//! Reads states from a target: from a single backup, from the newest one in a folder, or from an archive.
+
+use super::{
+    arguments::Identity,
+    file::{self, Backup, FOLDER_SERIES, dated_path, is_in_series},
+    input,
+    keys::Identities,
+    location::Location,
+};
+use crate::{
+    exit::{CommandError, Exit},
+    moment::{self, Moment},
+};
+use iosdb_core::{Configuration, ConfigurationDraft, service::Service};
+use iosdb_store::{
+    Keys,
+    archive::{Catalog, Object, Period, Plan, Replay, Uncovered, Until},
+    files::backup::utc,
+};
+use std::{io::Read, path::Path};
+
+/// More than a follower writes. It bounds the memory that a damaged segment takes.
+const SEGMENT_BYTES_MAX: u64 = 256 << 20;
+
+/// The catalog of the objects with these names; `None` if there are none.
+pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, CommandError> {
+    let objects: Vec<_> = names.iter().filter_map(|name| Object::parse(name)).collect();
+    let Some(&(cluster, _)) = objects.first() else { return Ok(None) };
+    if let Some((other, _)) = objects.iter().find(|(other, _)| *other != cluster) {
+        let why = format!("mixes the archives of two clusters. Move away the files of {cluster} or those of {other}");
+        return Err(input::invalid(folder, &why));
+    }
+    Ok(Some(Catalog::new(cluster, objects.into_iter().map(|(_, object)| object))))
+}
+
+pub struct Archive {
+    pub location: Location,
+    /// `None` if no follower has written here.
+    pub catalog: Option<Catalog>,
+    /// The names of the plain backups in the folder, oldest first.
+    pub backups: Vec<String>,
+    /// That of the cluster which will use the states.
+    pub configuration: Configuration,
+    identities: Option<Identities>,
+}
+
+impl Archive {
+    pub fn open(target: &Path, identity: &Identity) -> Result<Self, CommandError> {
+        let (location, identities) = (Location::of(target)?, identity.read()?);
+        let mut backups = if location.is_folder() { location.list()? } else { Vec::new() };
+        let catalog = catalog_of(&location, &backups)?;
+        backups.retain(|name| is_in_series(Path::new(FOLDER_SERIES), name));
+        backups.sort_unstable();
+        if location.is_folder() && catalog.is_none() && backups.is_empty() {
+            let why = format!("{location} holds no archive, and no file ios-DATE.backup. Name the file of a backup");
+            return Err(CommandError::new(Exit::Usage, why));
+        }
+        let configuration = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
+        Ok(Self { location, catalog, backups, configuration, identities })
+    }
+
+    pub fn read_backup(&self, file: &Location) -> Result<Backup, CommandError> {
+        file::read(file, self.identities.as_ref(), &self.configuration)
+    }
+
+    pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, CommandError> {
+        let (input, mut content) = (input::open(file, self.identities.as_ref())?, Vec::new());
+        input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(input::unreadable(file))?;
+        Ok(content)
+    }
+
+    /// The state of a moment, or the newest one.
+    pub fn state_at(&self, at: Option<Moment>) -> Result<Backup, CommandError> {
+        let has_newer_backup = |catalog: &Catalog| {
+            let end = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
+            self.backups.last().is_some_and(|name| Path::new(name) > &*dated_path(Path::new(FOLDER_SERIES), &utc(end)))
+        };
+        if let Some(catalog) = self.catalog.as_ref().filter(|catalog| at.is_some() || !has_newer_backup(catalog)) {
+            let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
+            // A change whose time lies in the future may have been made at any time, even long before this moment.
+            if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
+                && (time..end.time).contains(&moment::future())
+            {
+                let why =
+                    format!("has times after revision {} that lie in the future. Give a revision", start.revision);
+                return Err(input::invalid(&self.location, &why));
+            }
+            return self.replay(&plan, None);
+        }
+        let file = self.backups.last().map_or(self.location.clone(), |name| self.location.join(name));
+        let backup = self.read_backup(&file)?;
+        let revision = backup.head.revision;
+        if at.is_some_and(|at| until(at) != Until::Revision(revision)) {
+            let why =
+                format!("holds only revision {revision}. Other moments need an archive from `ios backup --follow`");
+            return Err(input::invalid(&file, &why));
+        }
+        Ok(backup)
+    }
+
+    fn uncovered(&self, at: Option<Moment>, why: Uncovered) -> CommandError {
+        let state = at.map_or("the newest state".to_owned(), |at| format!("the state at {at}"));
+        let advice = match why {
+            Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
+            _ => format!("`ios backup inspect {}` shows what it covers", self.location),
+        };
+        input::invalid(&self.location, &format!("lacks {state}: {why}. {advice}"))
+    }
+
+    /// Carries out a plan. `history_of` is that of [`Replay::begin`].
+    pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, CommandError> {
+        let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
+        let mut backup = self.read_backup(&file)?;
+        let replay = Replay::begin(backup.state.service_mut(), plan, history_of);
+        let replay = replay.filter(|_| backup.head.cluster == plan.cluster);
+        let mut replay = replay.ok_or_else(|| input::invalid(&file, "holds another state than its name says"))?;
+        for segment in &plan.segments {
+            let file = self.location.join(&Object::Segment(*segment).name(plan.cluster));
+            let apply = |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| input::damaged(&file));
+            self.read_segment(&file).and_then(apply).map_err(|mut error| {
+                error.message += &format!(". It has the changes from {segment}");
+                error
+            })?;
+        }
+        let time = backup.state.service().time_of_day().unwrap_or_default();
+        (backup.head.revision, backup.head.time) = (backup.state.revision(), utc(time.0.saturating_mul(1_000_000)));
+        Ok(backup)
+    }
+}
+
+pub fn until(moment: Moment) -> Until {
+    match moment {
+        Moment::Revision(revision) => Until::Revision(revision),
+        Moment::Time(time) => Until::Time(time),
+    }
+}

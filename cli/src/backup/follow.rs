@@ -1,0 +1,189 @@
+//! `ios backup --follow` drives a [`Follower`]. Each kind of task has a thread, so a slow one delays no other.
+
+use super::{
+    Destination,
+    archive::catalog_of,
+    arguments::Backup,
+    ask, copy_from_any_source,
+    location::Location,
+    target::{Target, Writer, remove_unlocked_parts},
+};
+use crate::{
+    client_tls::tls,
+    connection::{Connection, endpoints},
+    exit::{CommandError, Exit},
+    options::Global,
+    output::notice,
+    temporary,
+};
+use bytes::Bytes;
+use iosdb_client::driver::find_cluster;
+use iosdb_core::{ClusterId, Span, UnixTime};
+use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_store::archive::{BackupRequest, Catalog, Done, FollowOptions, Follower, Object, Task};
+use std::{
+    sync::mpsc::{self, Sender},
+    thread,
+};
+
+/// A task that keeps failing is mentioned at this interval.
+const REMINDER_INTERVAL: Span = Span::secs(60);
+const THREADS: [&str; 5] =
+    ["reading changes", "reporting to the cluster", "storing changes", "taking a base", "pruning"];
+
+fn thread_of(task: &Task) -> usize {
+    match task {
+        Task::Read(_) => 0,
+        Task::Write(_) => 1,
+        Task::Store(..) => 2,
+        Task::TakeBase => 3,
+        Task::Delete(_) => 4,
+    }
+}
+
+#[derive(Clone)]
+struct Worker {
+    global: Global,
+    arguments: Backup,
+    folder: Location,
+    cluster: ClusterId,
+}
+
+pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit, CommandError> {
+    temporary::survive_reloads()?;
+    let catalog = prepare(global, &folder)?;
+    match catalog.segments.last() {
+        Some(last) => notice(format_args!("{folder}: the archive continues after revision {}", last.end.revision)),
+        None => notice(format_args!("{folder}: the archive begins")),
+    }
+    let worker = Worker { global: global.clone(), arguments: arguments.clone(), folder, cluster: catalog.cluster };
+    let (results, finished) = mpsc::channel();
+    let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
+    let (options, mut clock) = (options(arguments), Clock::default());
+    let mut follower = Follower::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
+    loop {
+        if threads.iter().any(|(_, thread)| thread.is_finished()) {
+            return Err(CommandError::new(Exit::Invariant, "a thread of the follower has ended"));
+        }
+        for task in follower.poll(clock.now()) {
+            // The next round notices a thread that has ended.
+            let _ = threads[thread_of(&task)].0.send(task);
+        }
+        if let Ok((task, done)) = finished.recv_timeout(options.read_every.into())
+            && let Err(error) = follower.finish(clock.now(), &task, done)
+        {
+            notice(format_args!("warning: {error}"));
+        }
+    }
+}
+
+fn options(arguments: &Backup) -> FollowOptions {
+    let default = FollowOptions::default();
+    let segment_every = arguments.flush_every.unwrap_or(default.segment_every);
+    let warn_after = arguments.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
+    // An idle cluster must not become overdue between two empty segments.
+    let idle_max = if warn_after == Span::ZERO { Span::FOREVER } else { Span(warn_after.0 / 3) };
+    FollowOptions {
+        segment_every,
+        empty_segment_every: default.empty_segment_every.min(idle_max).max(segment_every),
+        base_every: arguments.every.unwrap_or(default.base_every),
+        keep_for: arguments.keep_for,
+        warn_after,
+        ..default
+    }
+}
+
+/// Finds the mistakes that no retry corrects, and returns what the folder holds.
+fn prepare(global: &Global, folder: &Location) -> Result<Catalog, CommandError> {
+    if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
+        let why = "--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH";
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    let mut connection = Connection::open(global)?;
+    ask(&mut connection, BackupRequest::Follow)?;
+    connection.close();
+    let cluster = cluster_of(global)?;
+    folder.make_folder()?;
+    let catalog = catalog_of(folder, &folder.list()?)?.unwrap_or(Catalog::new(cluster, []));
+    if catalog.cluster != cluster {
+        let why = format!("{folder} holds the archive of the cluster {}, and this is {cluster}", catalog.cluster);
+        return Err(CommandError::new(Exit::Usage, why + ". A restored cluster needs a new path too"));
+    }
+    if let Location::Local(directory) = folder {
+        remove_unlocked_parts(directory, |name| Object::parse(name).is_some());
+    }
+    Ok(catalog)
+}
+
+fn cluster_of(global: &Global) -> Result<ClusterId, CommandError> {
+    let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
+    cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))
+}
+
+impl Worker {
+    /// The channels hold at most one task, because the follower waits for its end.
+    #[expect(clippy::disallowed_methods, reason = "tasks block")]
+    fn start(
+        self,
+        name: &'static str,
+        results: Sender<(Task, Option<Done>)>,
+    ) -> (Sender<Task>, thread::JoinHandle<()>) {
+        let (sender, tasks) = mpsc::channel();
+        let work = move || {
+            let (mut connection, mut clock, mut next_reminder) = (None, Clock::default(), None);
+            for task in tasks {
+                let result = self.perform(&task, &mut connection);
+                match &result {
+                    Ok(_) if next_reminder.take().is_some() => notice(format_args!("{name} works again")),
+                    Err(error) if next_reminder <= Some(clock.now()) => {
+                        notice(format_args!("warning: {name} fails, and is tried again: {error}"));
+                        next_reminder = Some(clock.now() + REMINDER_INTERVAL);
+                    }
+                    _ => {}
+                }
+                if results.send((task, result.ok())).is_err() {
+                    break;
+                }
+            }
+        };
+        (sender, thread::spawn(work))
+    }
+
+    fn perform(&self, task: &Task, connection: &mut Option<Connection>) -> Result<Done, CommandError> {
+        let (mut done, recipients) = (Done::default(), &self.arguments.recipient[..]);
+        match task {
+            Task::Read(request) | Task::Write(request) => done.reply = Some(self.ask(connection, *request)?),
+            Task::Store(object, content) => {
+                let mut writer =
+                    Writer::open(&Target::new_file(self.folder.join(&object.name(self.cluster))), recipients)?;
+                writer.write(content)?;
+                writer.finish()?;
+            }
+            Task::TakeBase => {
+                let copy =
+                    copy_from_any_source(&self.global, &self.arguments, Destination::Base(&self.folder, self.cluster))?;
+                notice(format_args!(
+                    "{}: new base at revision {}, {} bytes",
+                    self.folder, copy.head.revision, copy.bytes
+                ));
+                done.base = copy.point;
+            }
+            Task::Delete(object) => self.folder.join(&object.name(self.cluster)).delete()?,
+        }
+        Ok(done)
+    }
+
+    /// A client stays with the first cluster that answers it, so only the first reply needs a check.
+    fn ask(&self, connection: &mut Option<Connection>, request: BackupRequest) -> Result<Bytes, CommandError> {
+        if let Some(connection) = connection {
+            return ask(connection, request);
+        }
+        let mut new = Connection::open(&self.global)?;
+        let reply = ask(&mut new, request)?;
+        if cluster_of(&self.global)? != self.cluster {
+            return Err(CommandError::new(Exit::Unreachable, "another cluster answers at these addresses"));
+        }
+        *connection = Some(new);
+        Ok(reply)
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads a backup or a segment. Its first bytes say whether it is encrypted, and whether it is compressed.
+
+use super::{keys::Identities, location::Location};
+use crate::exit::{CommandError, Exit};
+use age::{DecryptError, Decryptor};
+use flate2::read::MultiGzDecoder;
+use iosdb_store::files::backup::{HEAD_MAX, Head};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+
+type Input<'a> = Box<dyn Read + 'a>;
+
+/// Whether `input` begins with `prefix`, and the whole input.
+fn peek<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
+    let mut first = Vec::new();
+    input.by_ref().take(prefix.len() as u64).read_to_end(&mut first)?;
+    Ok((first == prefix, Box::new(io::Cursor::new(first).chain(input))))
+}
+
+fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
+    let (is_compressed, input) = peek(input, GZIP_MAGIC)?;
+    Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
+}
+
+/// The plain content of a file.
+pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, CommandError> {
+    let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(unreadable(file))?;
+    if is_encrypted {
+        let refuse = |why| CommandError { exit: Exit::Usage, ..invalid(file, why) };
+        let identities = identities.ok_or_else(|| refuse("is encrypted. Specify its key with --identity FILE"))?;
+        let reader = Decryptor::new_buffered(BufReader::new(input)).and_then(|it| it.decrypt(identities.iter()));
+        input = Box::new(reader.map_err(|error| match error {
+            DecryptError::NoMatchingKeys => refuse("is encrypted for another key than those of --identity"),
+            DecryptError::Io(error) => unreadable(file)(error),
+            _ => damaged(file),
+        })?);
+    }
+    decompress(input).map_err(unreadable(file))
+}
+
+pub fn is_encrypted(input: impl Read) -> bool {
+    peek(Box::new(input), AGE_MAGIC).is_ok_and(|(is_encrypted, _)| is_encrypted)
+}
+
+/// Whether `input` begins like a backup that is not encrypted.
+pub fn is_backup(input: impl Read) -> bool {
+    let mut line = Vec::new();
+    let read = decompress(Box::new(input))
+        .and_then(|input| BufReader::new(input.take(HEAD_MAX as u64)).read_until(b'\n', &mut line));
+    read.is_ok() && Head::parse(&line).is_some()
+}
+
+pub fn invalid(file: &Location, why: &str) -> CommandError {
+    let name = if file.is_standard_stream() { "standard input".to_owned() } else { file.to_string() };
+    CommandError::new(Exit::NotDone, format!("{name} {why}"))
+}
+
+pub fn damaged(file: &Location) -> CommandError {
+    invalid(file, "is damaged: its content does not match its checksum")
+}
+
+pub fn unreadable(file: &Location) -> impl Fn(io::Error) -> CommandError + Copy {
+    move |error| match error.kind() {
+        ErrorKind::UnexpectedEof => invalid(file, "is cut off: its end is missing"),
+        ErrorKind::InvalidData | ErrorKind::InvalidInput => damaged(file),
+        _ => file.error("read")(error),
+    }
+}

@@ -1,0 +1,111 @@
+//! Where backups are kept: a path of this machine, or one in S3.
+
+use super::s3::{S3Path, SCHEME};
+use crate::exit::{CommandError, Exit};
+use std::{
+    fmt,
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, IsTerminal, Read},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+/// A file or a folder. The local path `-` is a standard stream.
+#[derive(Clone)]
+pub enum Location {
+    Local(PathBuf),
+    S3(S3Path),
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(path) => path.display().fmt(f),
+            Self::S3(path) => path.fmt(f),
+        }
+    }
+}
+
+pub fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl Location {
+    pub fn of(path: &Path) -> Result<Self, CommandError> {
+        let text = path.to_string_lossy();
+        match text.strip_prefix(SCHEME) {
+            Some(rest) => S3Path::parse(rest).map(Self::S3),
+            None if text.contains("://") => {
+                Err(CommandError::new(Exit::Usage, format!("{text} is neither a local path nor s3://BUCKET/PATH")))
+            }
+            None => Ok(Self::Local(path.to_owned())),
+        }
+    }
+
+    pub fn is_standard_stream(&self) -> bool {
+        matches!(self, Self::Local(path) if path.as_os_str() == "-")
+    }
+
+    /// S3 has no directories, so there the name decides.
+    pub fn is_folder(&self) -> bool {
+        match self {
+            Self::Local(path) => path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"),
+            Self::S3(path) => ![".backup", ".base"].iter().any(|suffix| path.to_string().ends_with(suffix)),
+        }
+    }
+
+    pub fn join(&self, name: &str) -> Self {
+        match self {
+            Self::Local(path) => Self::Local(path.join(name)),
+            Self::S3(path) => Self::S3(path.join(name)),
+        }
+    }
+
+    pub fn error(&self, action: &str) -> impl Fn(io::Error) -> CommandError {
+        move |error| CommandError::system(&format!("{action} {self}"), error)
+    }
+
+    /// Makes a missing directory, but not its parent: that may be a volume which is not mounted.
+    pub fn make_folder(&self) -> Result<(), CommandError> {
+        match self {
+            Self::Local(path) if !path.is_dir() => {
+                let made = DirBuilder::new().mode(0o700).create(path);
+                made.and_then(|()| File::open(directory_of(path))?.sync_all()).map_err(self.error("make the directory"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The names in this folder.
+    pub fn list(&self) -> Result<Vec<String>, CommandError> {
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        let names = match self {
+            Self::Local(path) => fs::read_dir(path).and_then(|entries| entries.map(name).collect()),
+            Self::S3(path) => path.list(),
+        };
+        names.map_err(self.error("list"))
+    }
+
+    pub fn open(&self) -> Result<Box<dyn Read>, CommandError> {
+        Ok(match self {
+            _ if self.is_standard_stream() && io::stdin().is_terminal() => {
+                let why = "standard input is a terminal. Specify a backup file, or pipe one in";
+                return Err(CommandError::new(Exit::Usage, why));
+            }
+            _ if self.is_standard_stream() => Box::new(io::stdin()),
+            Self::Local(path) => Box::new(File::open(path).map_err(self.error("read"))?),
+            Self::S3(path) => Box::new(path.open().map_err(self.error("read"))?),
+        })
+    }
+
+    /// Succeeds if the file is gone already.
+    pub fn delete(&self) -> Result<(), CommandError> {
+        let result = match self {
+            Self::Local(path) => fs::remove_file(path),
+            Self::S3(path) => path.delete(),
+        };
+        result.or_else(
+            |error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(self.error("delete")(error)) },
+        )
+    }
+}

@@ -1,0 +1,136 @@
+//! `--archive`: the command reads from a state that is rebuilt in memory, in place of the cluster.
+
+use super::{
+    arguments::{FromArchive, History, KvCommand},
+    dump, get,
+    history::{self, Printer},
+};
+use crate::{
+    backup::{
+        archive::{Archive, until},
+        file::Backup,
+    },
+    connection::Connection,
+    exit::{CommandError, Exit},
+    moment::Moment,
+    options::Global,
+    output::notice,
+};
+use iosdb_core::{Revision, service::Service};
+use iosdb_store::{
+    ChangeQuery, StampedEvent,
+    archive::{Catalog, Period, Until},
+};
+use std::os::unix::ffi::OsStrExt;
+
+/// The history is replayed in pieces, which grow while they have less than this.
+const SMALL_HISTORY_BYTES: u64 = 16 << 20;
+
+/// Returns `None` for a command without `--archive`.
+pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, CommandError> {
+    let source = match command {
+        KvCommand::Get { source, .. } | KvCommand::Export { source, .. } => source,
+        KvCommand::History(history) => &history.source,
+        _ => return Ok(None),
+    };
+    let Some(archive) = source.open()? else { return Ok(None) };
+    let mut command = command.clone();
+    let result = match &mut command {
+        KvCommand::Get { selection, .. } => {
+            get(&mut connect(global, archive.state_at(selection.at.take())?)?, global, &command)
+        }
+        KvCommand::Export { prefix, at, .. } => {
+            let backup = archive.state_at(*at)?;
+            let (cluster, prefix) = (backup.head.cluster, prefix.as_deref().unwrap_or_default().as_bytes());
+            dump::export_of(cluster, &mut connect(global, backup)?, prefix, None)
+        }
+        KvCommand::History(arguments) => history(global, &archive, arguments),
+        _ => unreachable!("no other command is matched above"),
+    };
+    result.map(Some)
+}
+
+impl FromArchive {
+    pub(super) fn open(&self) -> Result<Option<Archive>, CommandError> {
+        self.archive.as_ref().map(|target| Archive::open(target, &self.identity)).transpose()
+    }
+}
+
+pub(super) fn connect(global: &Global, mut backup: Backup) -> Result<Connection, CommandError> {
+    Connection::to_store(global, std::mem::take(backup.state.service_mut()))
+}
+
+/// Prints the history of an archive, newest first.
+struct Search<'a> {
+    global: &'a Global,
+    archive: &'a Archive,
+    catalog: &'a Catalog,
+    /// Changes up to here are too old.
+    after: Option<Until>,
+    until: Until,
+    /// Its limit counts down.
+    query: ChangeQuery<'a>,
+    printer: Printer,
+}
+
+fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Exit, CommandError> {
+    let Some(catalog) = &archive.catalog else {
+        let why = format!("{} has no history. That needs an archive from `ios backup --follow`", archive.location);
+        return Err(CommandError::new(Exit::Usage, why));
+    };
+    let after = arguments.from.map(|from| match from {
+        Moment::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
+        Moment::Time(time) => Until::Time(time),
+    });
+    let (printer, mut range_end) = (Printer::new(global), Vec::new());
+    let query = printer.query(arguments, &mut range_end)?;
+    let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), until);
+    let (mut search, gaps) = (Search { global, archive, catalog, after, until, query, printer }, catalog.gaps());
+    for (number, period) in catalog.covered().into_iter().enumerate().rev() {
+        if let Some(gap) = gaps.get(number).filter(|gap| search.needs(**gap)) {
+            notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
+        }
+        search.print(period)?;
+    }
+    if search.query.limit == 0 {
+        notice("older changes may follow; raise --limit to see them");
+    } else if let Some(first) = catalog.bases.first().filter(|first| !after.is_some_and(|it| it.reaches(**first))) {
+        notice(format_args!("the archive begins at {}, with revision {}", first.time, first.revision));
+    }
+    if search.printer.is_empty {
+        notice("no change found");
+    }
+    Ok(if search.printer.is_empty { Exit::False } else { Exit::Ok })
+}
+
+impl Search<'_> {
+    fn needs(&self, Period { start, end }: Period) -> bool {
+        self.query.limit > 0 && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))
+    }
+
+    /// Goes back from base to base, so a busy key needs only the newest segments, and a quiet one few bases.
+    fn print(&mut self, Period { start, mut end }: Period) -> Result<(), CommandError> {
+        let (after, mut stride) = (self.after, 1);
+        let mut bases: Vec<_> = self.catalog.bases.range(start..=end).filter(|it| self.until.reaches(**it)).collect();
+        bases.drain(..bases.iter().rposition(|base| after.is_some_and(|it| it.reaches(**base))).unwrap_or(0));
+        while let Some(&start) = bases.drain(bases.len().saturating_sub(stride)..).next()
+            && self.needs(Period { start, end })
+        {
+            let until = if self.until.reaches(end) { Until::Revision(end.revision) } else { self.until };
+            let backup = self.archive.replay(&self.catalog.plan_from(start, until), Some(self.query.keys))?;
+            stride = if backup.state.service().history_size() < SMALL_HISTORY_BYTES { stride * 2 } else { 1 };
+            // The first base also knows the last write of a key before it.
+            let first = if self.catalog.bases.first() == Some(&start) { Revision(0) } else { start.revision.next() };
+            history::read_pages(&mut connect(self.global, backup)?, ChangeQuery { first, ..self.query }, |changes| {
+                let is_new = |it: &StampedEvent<'_>| {
+                    !after.is_some_and(|after| after.includes(it.stamp.time, it.event.revision))
+                };
+                let changes = &changes[..changes.partition_point(is_new)];
+                self.query.limit -= changes.len() as u32;
+                self.printer.print(changes)
+            })?;
+            end = start;
+        }
+        Ok(())
+    }
+}

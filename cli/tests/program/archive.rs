@@ -1,0 +1,114 @@
+//! `ios backup --follow` into a directory, and the commands that read the archive. `cli/compat/archive.rs` has S3.
+
+use crate::fixture::{
+    Cluster,
+    archive::{Archive, moment},
+    eventually,
+};
+use iosdb_store::archive::Object;
+use std::{fs, path::PathBuf};
+
+const QUICKLY: &str = "--flush-every 50ms";
+
+fn start(settings: &str) -> (Cluster, Archive) {
+    let cluster = Cluster::start(1, settings);
+    cluster.ios(&["put", "conf/a", "first"]);
+    let target = cluster.root.path().join("archive").display().to_string();
+    (cluster, Archive { target, variables: Vec::new() })
+}
+
+fn objects(archive: &Archive) -> impl Iterator<Item = (Object, PathBuf)> {
+    let entries = fs::read_dir(&archive.target).unwrap().map(Result::unwrap);
+    entries.filter_map(|entry| Some((Object::parse(entry.file_name().to_str()?)?.1, entry.path())))
+}
+
+/// The last column of `ios history`, which has the values.
+fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
+    let text = archive.expect(cluster, &format!("history --archive TARGET {options}"), 0, "unverified");
+    let rows = text.lines().filter(|line| line.contains("unverified"));
+    rows.filter_map(|row| row.split_whitespace().last()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn compacted_values_come_back_from_the_archive() {
+    let (mut cluster, archive) = start("");
+    let follower = archive.follow(&cluster, QUICKLY);
+    cluster.ios(&["put", "conf/a", "second"]);
+    cluster.ios(&["put", "leased", "1", "--ttl", "1h"]);
+    let (before, export) = (moment(), cluster.ios(&["export"]));
+    drop(follower);
+    cluster.ios(&["put", "conf/a", "third"]);
+    cluster.kill(0);
+    cluster.start_member(0);
+    let follower = archive.follow(&cluster, "--flush-every 50ms --every 1ms");
+    cluster.ios(&["put", "conf/b", "new"]);
+    cluster.ios(&["compact", "6"]);
+    archive.catch_up(&cluster);
+    eventually("there are further bases", || archive.inspect(&cluster)["bases"].as_u64() > Some(2));
+    drop(follower);
+
+    archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
+    archive.expect(&cluster, "get conf/a --at 3", 4, "compacted");
+    archive.expect(&cluster, &format!("revert conf/ --to {before} --archive TARGET --yes"), 0, "conf/b");
+    assert_eq!(cluster.ios(&["ls", "conf/"]), "conf/a, second\n");
+
+    cluster.kill(0);
+    archive.expect(&cluster, "get conf/a --at 3 --archive TARGET", 0, "second");
+    archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, "third");
+    archive.expect(&cluster, "get conf/a --at 1d --archive TARGET", 4, "it begins at");
+    archive.expect(&cluster, "get conf/a --at 0s --archive TARGET", 4, "it ends at");
+    archive.expect(&cluster, &format!("export --at {before} --archive TARGET"), 0, &export);
+    assert_eq!(history(&cluster, &archive, "conf/a"), "third second first");
+    assert_eq!(history(&cluster, &archive, &format!("--prefix conf/ --from {before}")), "new third");
+    assert_eq!(history(&cluster, &archive, "--prefix conf/ --to 5 --limit 1"), "third");
+    let new = archive.restore(3, &format!("--at {before}"));
+    assert_eq!(new.ios(&["ls"]), "conf/a, second\nleased, 1\n");
+    archive.expect(&new, "backup --follow TARGET", 2, "needs a new path");
+}
+
+#[test]
+fn a_damaged_or_missing_segment_is_never_skipped() {
+    let (cluster, archive) = start("");
+    let follower = archive.follow(&cluster, QUICKLY);
+    for value in ["second", "third"] {
+        cluster.ios(&["put", "conf/a", value]);
+        archive.catch_up(&cluster);
+    }
+    drop(follower);
+    let with_revision = |revision| {
+        let has_it = |object: &Object| match object {
+            Object::Segment(it) => it.start.revision.0 < revision && revision <= it.end.revision.0,
+            Object::Base(_) => false,
+        };
+        objects(&archive).find(|(object, _)| has_it(object)).unwrap().1
+    };
+    let (segment, other) = (with_revision(3), fs::read(with_revision(4)).unwrap());
+    for (content, why) in [(&other[..], "is damaged"), (&fs::read(&segment).unwrap()[..30], "is cut off")] {
+        fs::write(&segment, content).unwrap();
+        for line in ["backup inspect TARGET", "restore TARGET --id 0 --data new"] {
+            archive.expect(&cluster, line, 4, &format!("{} {why}", segment.display()));
+        }
+    }
+    fs::remove_file(segment).unwrap();
+    archive.expect(&cluster, "backup inspect TARGET", 4, "\ngap ");
+    archive.expect(&cluster, "restore TARGET --id 0 --data new", 4, "The last state before the gap is --at 2");
+    archive.expect(&cluster, "history conf/a --archive TARGET", 0, "has a gap");
+    assert!(!cluster.root.path().join("new").exists());
+    let _follower = archive.follow(&cluster, QUICKLY);
+    archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
+    archive.expect(&cluster, "get conf/a --archive TARGET --at 3", 4, "it has a gap");
+}
+
+#[test]
+fn pruning_deletes_old_objects_and_no_other_file() {
+    let (cluster, archive) = start("");
+    drop(archive.follow(&cluster, QUICKLY));
+    let (old, notes): (Vec<_>, _) = (objects(&archive).collect(), PathBuf::from(&archive.target).join("notes.base"));
+    fs::write(&notes, "of somebody else").unwrap();
+    cluster.ios(&["put", "conf/a", "second"]);
+    let follower = archive.follow(&cluster, "--flush-every 50ms --every 1s --keep-for 1s");
+    eventually("the old objects are gone", || old.iter().all(|(_, path)| !path.exists()));
+    drop(follower);
+    assert!(notes.exists());
+    archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
+}
