@@ -1,5 +1,7 @@
-//! Checks that the generated message types match the definitions in `proto`. The generated code is checked in, so that
-//! builds need no protobuf compiler.
+//! Checks that the generated message types and the OpenAPI file match the definitions in `proto`. They are checked in,
+//! so that builds need no protobuf compiler.
+
+mod openapi;
 
 use std::{fs, path::Path};
 
@@ -40,6 +42,17 @@ fn generated_messages_match_their_definitions() {
         assert_up_to_date(&root.join(format!("src/messages/{package}.rs")), code.as_bytes());
     }
     assert_up_to_date(&root.join("src/messages/definitions.bin"), &compiler.encode_file_descriptor_set());
+}
+
+#[test]
+fn openapi_file_matches_the_definitions() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
+    compiler.include_source_info(true).open_files(files(root)).expect("the definitions are valid");
+    let path = root.join("../../docs/openapi.json");
+    let mut document = serde_json::from_slice(&fs::read(&path).expect("the file exists")).expect("the file is JSON");
+    openapi::update(&mut document, &compiler.descriptor_pool());
+    assert_up_to_date(&path, format!("{document:#}\n").as_bytes());
 }
 
 fn assert_up_to_date(path: &Path, expected: &[u8]) {

@@ -1,0 +1,102 @@
+//! Generates the part of the OpenAPI file that describes the JSON gateway: the paths below `/v3/`, and the schemas
+//! with a dot in their names. The rest of the file is written by hand.
+
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
+};
+use serde_json::{Map, Value, json};
+
+/// etcd defines this method, and Ios does not serve it.
+const UNSERVED: &str = "etcdserverpb.Maintenance.Downgrade";
+
+type Schemas = Map<String, Value>;
+
+pub fn update(document: &mut Value, pool: &DescriptorPool) {
+    let mut schemas = document["components"]["schemas"].as_object().unwrap().clone();
+    schemas.retain(|name, _| !name.contains('.'));
+    document["paths"].as_object_mut().unwrap().retain(|path, _| !path.starts_with("/v3/"));
+    for service in pool.services() {
+        for method in service.methods().filter(|method| method.full_name() != UNSERVED) {
+            for (position, path) in paths(pool, &method).into_iter().enumerate() {
+                document["paths"][path] = json!({"post": operation(&method, position, &mut schemas)});
+            }
+        }
+    }
+    document["components"]["schemas"] = schemas.into();
+    document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+}
+
+/// The path of a method, and its aliases.
+fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
+    let options = method.options();
+    let rule = options.get_extension(&pool.get_extension_by_name("google.api.http").unwrap());
+    let aliases = rule.as_message().unwrap().get_field_by_name("additional_bindings").unwrap();
+    let rules = [&*rule].into_iter().chain(aliases.as_list().unwrap()).filter_map(|rule| rule.as_message());
+    let path = |rule: &DynamicMessage| rule.get_field_by_name("post").unwrap().as_str().unwrap().to_owned();
+    rules.map(path).filter(|path| !path.is_empty()).collect()
+}
+
+fn operation(method: &MethodDescriptor, alias: usize, schemas: &mut Schemas) -> Value {
+    let content = |schema| json!({"application/json": {"schema": schema}});
+    let (request, reply) = (message(&method.input(), schemas), message(&method.output(), schemas));
+    let (description, reply, error) = if method.is_server_streaming() {
+        let line = json!({"anyOf": [{"type": "object", "properties": {"result": reply}}, reference("StreamError")]});
+        ("A stream with one such object in each line.", line, "StreamError")
+    } else {
+        ("Done.", reply, "Error")
+    };
+    let suffix = if alias == 0 { String::new() } else { format!(".{alias}") };
+    let operation = json!({
+        "operationId": format!("{}{suffix}", method.full_name()),
+        "tags": [method.parent_service().full_name()],
+        "requestBody": {"content": content(request)},
+        "responses": {
+            "200": {"description": description, "content": content(reply)},
+            "default": {"$ref": format!("#/components/responses/{error}")},
+        },
+    });
+    with_comment(operation, &method.parent_file(), method.path())
+}
+
+fn reference(schema: &str) -> Value {
+    json!({"$ref": format!("#/components/schemas/{schema}")})
+}
+
+/// Adds the schema of a message, and returns a reference to it.
+fn message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
+    let name = message.full_name();
+    if !schemas.contains_key(name) {
+        // A transaction contains transactions, so the name is taken before the fields are visited.
+        schemas.insert(name.to_owned(), Value::Null);
+        let properties = Map::from_iter(message.fields().map(|it| (it.name().to_owned(), field(&it, schemas))));
+        let schema = json!({"type": "object", "properties": properties});
+        schemas[name] = with_comment(schema, &message.parent_file(), message.path());
+    }
+    reference(name)
+}
+
+fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
+    let item = match field.kind() {
+        Kind::Bool => json!({"type": "boolean"}),
+        Kind::String => json!({"type": "string"}),
+        Kind::Bytes => json!({"type": "string", "contentEncoding": "base64"}),
+        Kind::Int32 | Kind::Uint32 => json!({"type": "integer"}),
+        Kind::Int64 => json!({"type": "string", "format": "int64"}),
+        Kind::Uint64 => json!({"type": "string", "format": "uint64"}),
+        Kind::Enum(it) => json!({"type": "string", "enum": Vec::from_iter(it.values().map(|it| it.name().to_owned()))}),
+        Kind::Message(inner) if !field.is_map() => message(&inner, schemas),
+        other => panic!("{}: there is no schema for {other:?}", field.full_name()),
+    };
+    let schema = if field.is_list() { json!({"type": "array", "items": item}) } else { item };
+    with_comment(schema, &field.parent_file(), field.path())
+}
+
+/// Adds the comment of a definition of Ios. Those of etcd are in its own documentation, under its own licence.
+fn with_comment(mut object: Value, file: &FileDescriptor, path: &[i32]) -> Value {
+    let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
+    let comment = locations.find(|location| location.path == path).and_then(|it| it.leading_comments.as_ref());
+    if let Some(comment) = comment.filter(|_| file.package_name() == "iospb") {
+        object["description"] = Vec::from_iter(comment.split_whitespace()).join(" ").into();
+    }
+    object
+}
