@@ -1,0 +1,83 @@
+// Keeps the data of a view fresh. The console polls, because a watch would send it every write of a flood.
+
+const INTERVAL_MS = 2000;
+
+/** The result of `load`, which runs again and again. After a failure, `value` stays and `error` is set. */
+class Resource {
+  value;
+  error;
+  /** True until the first load has ended. Meanwhile `value` may be partial. */
+  isLoading = true;
+  #load;
+  #redraw;
+  #timer;
+  #attempt;
+
+  constructor(load, redraw) {
+    this.#load = load;
+    this.#redraw = redraw;
+    this.refresh();
+  }
+
+  stop() {
+    clearTimeout(this.#timer);
+    this.#attempt?.abort();
+  }
+
+  async refresh() {
+    this.stop();
+    const { signal } = (this.#attempt = new AbortController());
+    let pageCount = 0;
+    const progress = (partial) => {
+      pageCount += 1;
+      if (!this.isLoading || signal.aborted) return;
+      this.value = partial;
+      this.#redraw();
+    };
+    const result = await this.#load({ signal, progress }).then(
+      (value) => ({ value, error: undefined }),
+      (error) => ({ error }),
+    );
+    if (signal.aborted) return;
+    Object.assign(this, result, { isLoading: false });
+    // A long scan is repeated less often. A denial is not repeated, because each is a line in the audit log.
+    if (!["login", "forbidden"].includes(this.error?.kind)) this.#schedule(INTERVAL_MS * Math.max(1, pageCount));
+    this.#redraw();
+  }
+
+  #schedule(delay) {
+    this.#timer = setTimeout(() => (document.hidden ? this.#schedule(INTERVAL_MS) : this.refresh()), delay);
+  }
+}
+
+/** The resources of one address of the console. */
+export class View {
+  #resources = new Map();
+
+  constructor(redraw) {
+    this.redraw = redraw;
+  }
+
+  /** The resource `name`, which starts at its first use. A scan in `load` calls `progress` after each page. */
+  poll(name, load) {
+    if (!this.#resources.has(name)) this.#resources.set(name, new Resource(load, this.redraw));
+    return this.#resources.get(name);
+  }
+
+  drop(name) {
+    this.#resources.get(name)?.stop();
+    this.#resources.delete(name);
+  }
+
+  get isLoading() {
+    return [...this.#resources.values()].some((resource) => resource.isLoading);
+  }
+
+  refresh() {
+    this.#resources.forEach((resource) => resource.refresh());
+  }
+
+  close() {
+    this.#resources.forEach((_, name) => this.drop(name));
+  }
+}

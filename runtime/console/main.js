@@ -1,0 +1,131 @@
+// The frame of the console: navigation, login, and the state of the member that has served it.
+//
+// A page is a function of a view, the parameters in the address, and the caller. It returns a function that draws it.
+
+import { call, forgetToken } from "./api.js";
+import { fromUrl, visible } from "./bytes.js";
+import { h, patch } from "./dom.js";
+import { sentence, setClock } from "./format.js";
+import { icon } from "./icons.js";
+import { View } from "./live.js";
+import { access } from "./pages/access.js";
+import { clients } from "./pages/clients.js";
+import { history } from "./pages/history.js";
+import { key } from "./pages/key.js";
+import { keys } from "./pages/keys.js";
+import { locks } from "./pages/locks.js";
+import { login } from "./pages/login.js";
+import { overview } from "./pages/overview.js";
+import { empty, href, iconButton, loaded, notice } from "./widgets.js";
+
+const MENU = { overview, keys, history, locks, clients, access };
+const PAGES = new Map(Object.entries({ ...MENU, key }));
+const notFound = () => () => empty("search", "No such page", "Choose one from the menu.");
+
+const identity = new View(redraw).poll("identity", identify);
+const drawLogin = login(identity, redraw);
+/** The page that is open. */
+let page;
+let pageCount = 0;
+/** The members, for the time when this one is gone. */
+let members = [];
+
+async function identify() {
+  const caller = await call("ios/whoami").catch((error) => {
+    // After the end of a token, a certificate may still do, or authentication may be off.
+    if (error.kind === "login" && forgetToken()) return call("ios/whoami");
+    throw error;
+  });
+  setClock(caller.time_ms);
+  if (caller.leader !== identity.value?.leader || !members.length) {
+    const keepOldList = () => {};
+    call("cluster/member/list").then((list) => (members = list.members), keepOldList);
+  }
+  return caller;
+}
+
+function openPage(caller) {
+  const [path, query = ""] = location.hash.slice(2).split("?");
+  const parameters = Object.fromEntries(query.split("&").map((pair) => pair.split("=").map(fromUrl)));
+  const [name, view] = [path || "overview", new View(redraw)];
+  const draw = (PAGES.get(name) ?? notFound)(view, parameters, caller);
+  document.title = `${PAGES.has(name) ? sentence(name) : "No such page"} · Ios`;
+  page = { section: name === "key" ? "keys" : name, view, draw, user: caller.user, id: `page-${++pageCount}` };
+}
+
+function closePage() {
+  document.querySelector("dialog")?.close();
+  page?.view.close();
+  page = undefined;
+}
+
+function toggleTheme() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const chosen = (localStorage.theme || system) === "dark" ? "light" : "dark";
+  document.documentElement.style.colorScheme = localStorage.theme = chosen === system ? "" : chosen;
+}
+
+function logOut() {
+  forgetToken();
+  identity.refresh();
+}
+
+function sidebar({ member, leader, user, by_certificate }) {
+  const link = (name) =>
+    h("a", { href: href(name), "aria-current": name === page.section && "page" }, icon(name), sentence(name));
+  const dot = h("i.dot", { class: identity.error || !leader ? "bad" : "good" });
+  const method = by_certificate ? "Client certificate" : user ? "Password" : "Authentication is off";
+  return h(
+    "aside",
+    h(
+      "div.brand",
+      h("img", { src: "icon.svg", alt: "" }),
+      h("b", "Ios"),
+      h("span", { title: "This member" }, dot, member),
+    ),
+    h("nav", Object.keys(MENU).map(link)),
+    h(
+      "div.account",
+      h("div", h("b", visible(user) || "Anonymous"), h("small", method)),
+      iconButton("theme", "Switch between light and dark", toggleTheme),
+      user && !by_certificate && iconButton("exit", "Log out", logOut),
+    ),
+  );
+}
+
+function banner({ member, leader }) {
+  if (identity.error) {
+    const others = members.filter((it) => it.name !== member && /^https?:\/\//.test(it.clientURLs?.[0]));
+    const links = others.map((it) => [" ", h("a", { href: `${it.clientURLs[0]}/ui/${location.hash}` }, it.name)]);
+    const advice = links.length > 0 && [" Other members:", links];
+    return notice("bad", `${member} does not answer.`, "This is its last state, and the console keeps trying.", advice);
+  }
+  return !leader && notice("bad", `${member} has no leader.`, "Reads and writes wait until it has one again.");
+}
+
+function redraw() {
+  const [app, caller] = [document.getElementById("app"), identity.value];
+  if (["login", "forbidden"].includes(identity.error?.kind)) {
+    closePage();
+    patch(app, drawLogin());
+    if (document.activeElement === document.body) app.querySelector("input").focus();
+    return;
+  }
+  if (!caller) return patch(app, h("div.alone", loaded(identity)));
+  if (page?.user !== caller.user) closePage();
+  if (!page) openPage(caller);
+  const content = [h("div.banner", banner(caller)), page.draw()];
+  patch(app, sidebar(caller), h("main", { id: page.id, tabindex: -1, "aria-busy": `${page.view.isLoading}` }, content));
+}
+
+addEventListener("hashchange", () => {
+  closePage();
+  redraw();
+  scrollTo(0, 0);
+  // On a phone, the focus in a field would open the keyboard.
+  const field = !matchMedia("(pointer: coarse)").matches && document.querySelector(".filter input");
+  (field || document.querySelector("main"))?.focus({ preventScroll: true });
+  if (field) field.selectionStart = field.value.length;
+});
+document.documentElement.style.colorScheme = localStorage.theme ?? "";
+redraw();

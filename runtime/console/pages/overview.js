@@ -1,0 +1,127 @@
+// The members, the findings of `ios doctor`, and the load of the last minutes.
+
+import { get } from "../api.js";
+import { chart } from "../chart.js";
+import { h } from "../dom.js";
+import { count, duration, latency, plural, rate, sentence, size } from "../format.js";
+import {
+  badge,
+  card,
+  command,
+  forbidden,
+  heading,
+  href,
+  loaded,
+  meter,
+  muted,
+  notice,
+  prose,
+  table,
+} from "../widgets.js";
+
+function toneOf({ role, silence }) {
+  if (silence) return silence === "other version" ? "warn" : "bad";
+  return { leader: "info", follower: "good" }[role] ?? "warn";
+}
+
+/** The members on a ring. A link is drawn if at least one of its ends has reported. */
+function picture(members) {
+  const radius = Math.min(25, 150 / members.length);
+  const angles = members.map((_, position) => (2 * Math.PI * position) / members.length);
+  const lowest = Math.max(...angles.map((angle) => -Math.cos(angle)));
+  const [x, y] = [(at) => 88 * Math.sin(angles[at]), (at) => 72 * ((1 - lowest) / 2 - Math.cos(angles[at]))];
+  const link = (i, j) => {
+    const [a, b] = [members[i], members[j]];
+    const isUp = a.links?.includes(b.name) || b.links?.includes(a.name);
+    const tone = isUp ? [a.role, b.role].includes("leader") && "info" : "bad";
+    return (a.links || b.links) && h("line", { class: tone, x1: x(i), y1: y(i), x2: x(j), y2: y(j) });
+  };
+  const node = (member, at) =>
+    h(
+      "g",
+      { class: toneOf(member), transform: `translate(${x(at)} ${y(at)})` },
+      member.role === "leader" && h("circle.halo", { r: radius + 6 }),
+      h("circle", { r: radius }),
+      h("text", member.name),
+      h(
+        "text.caption",
+        { y: (radius + 16) * (y(at) < 0 ? -1 : 1) },
+        member.lag ? `lag ${count(member.lag)}` : (member.role ?? member.silence),
+      ),
+    );
+  const links = members.map((_, i) => members.slice(0, i).map((_, j) => link(i, j)));
+  const frame = { viewBox: "-140 -122 280 244", role: "img", "aria-label": "The members and their links" };
+  return h("svg.topology", frame, links, members.map(node));
+}
+
+function memberTable(members) {
+  const known = (draw) => (member) => (member.silence ? muted("–") : draw(member));
+  return table(members, [
+    ["Member", (it) => h("span.client", h("b", it.name), " ", muted(it.address))],
+    ["Role", (it) => badge(it.role ?? it.silence, toneOf(it))],
+    ["Lag", known((it) => count(it.lag)), "number"],
+    ["Clients", known((it) => count(it.connections)), "number optional"],
+    ["Sync p99", known((it) => latency(it.sync_p99_us)), "number optional"],
+    ["Disk free", known((it) => size(it.disk.limit - it.disk.used)), "number optional"],
+    ["Uptime", known((it) => duration(it.uptime_ms)), "number optional"],
+  ]);
+}
+
+function finding({ node, now, what, next_step, commands }) {
+  const title = prose(`${node === null ? "Cluster" : `n${node}`}: ${what}`);
+  return notice(now ? "bad" : "warn", title, h("p", prose(sentence(next_step))), commands.map(command));
+}
+
+function figures({ members, findings, timeline, keys, leases, state, history }) {
+  const figure = (label, target, value, ...detail) =>
+    h("a.card.figure", { href: target }, h("span", label), h("strong", value), h("small", detail));
+  const { reads, writes } = timeline.at(-1);
+  const tone = findings.some((it) => it.now) ? "bad" : findings.length ? "warn" : "good";
+  const health = [h("i.dot", { class: tone }), findings.length ? plural(findings.length, "problem") : "Healthy"];
+  const answering = members.filter((it) => !it.silence).length;
+  const requests = `${rate(reads.per_second + writes.per_second)}/s`;
+  const quota = [meter(state.used, state.limit), `of ${size(state.limit)}`];
+  return h(
+    "div.figures",
+    figure("Cluster", false, health, `${answering} of ${plural(members.length, "member")} up`),
+    figure("Requests", href("clients"), requests, `${rate(writes.per_second)}/s are writes`),
+    figure("Keys", href("keys"), count(keys), plural(leases, "lease")),
+    figure("Data", href("keys", { order: "size" }), size(state.used), quota),
+    figure("History", href("keys", { order: "history" }), size(history.used), "of earlier revisions"),
+  );
+}
+
+function charts({ members, timeline }, cursor) {
+  const byKind = (field) => ["writes", "reads"].map((kind) => [sentence(kind), (point) => point[kind][field]]);
+  const byMember = members.map(({ name }) => [name, (point) => point.resident_bytes[name] || null]);
+  return h(
+    "div.charts",
+    card("Requests", muted("per second"), chart(timeline, byKind("per_second"), rate, cursor)),
+    card("Latency", muted("mean"), chart(timeline, byKind("mean_us"), latency, cursor)),
+    card("Memory", muted("resident"), chart(timeline, byMember, size, cursor)),
+  );
+}
+
+export function overview(view, _, caller) {
+  const cluster = view.poll("overview", () => get("overview"));
+  const cursor = {
+    move(time) {
+      cursor.time = time;
+      view.redraw();
+    },
+  };
+  const draw = (state) => {
+    const { members, findings, revision } = state;
+    const versions = [...new Set(members.flatMap((member) => member.version ?? []))].join(", ");
+    const facts = muted(`version ${versions} · revision ${revision}`);
+    return [
+      figures(state),
+      card("Members", facts, h("div.members", picture(members), memberTable(members))),
+      findings.length > 0 && card("Findings", h("code", "ios doctor"), h("div.findings", findings.map(finding))),
+      charts(state, cursor),
+    ];
+  };
+  const denied = () =>
+    forbidden("The overview needs the role `ios:monitor`.", h("a.button", { href: href("keys") }, "Go to your keys"));
+  return () => [heading("Overview", `The cluster as ${caller.member} sees it`), loaded(cluster, draw, denied)];
+}
