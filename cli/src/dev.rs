@@ -397,7 +397,8 @@ fn announce(
     line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
     let (options, scheme) =
         (with_files(["--cacert ", "--cert ", "--key "]), if cluster.has_tls { "https" } else { "http" });
-    line(format_args!("health over HTTP:  curl{options} '{scheme}://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
+    line(format_args!("health over HTTP:  curl{options} '{scheme}://127.0.0.1:{}/readyz?verbose'", cluster.base_port))?;
+    line(format_args!("web console:  {scheme}://127.0.0.1:{}/ui/", cluster.base_port))
 }
 
 fn etcd_endpoints(cluster: &DevCluster) -> String {

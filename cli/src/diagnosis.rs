@@ -373,7 +373,7 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
         subject.members.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
     offsets.push(0);
     offsets.sort_unstable();
-    let offset = subject.member.clock_offset_ns - offsets[(offsets.len() - 1) / 2];
+    let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);
     let skew = Span(offset.unsigned_abs());
     let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
     let next = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";

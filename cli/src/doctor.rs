@@ -3,14 +3,17 @@
 use crate::{
     diagnosis::{Finding, MEMBER_DOWN, diagnose},
     exit::{CommandError, Exit},
-    health::ClusterHealth,
-    members::{PolledMember, leader, statuses},
+    health::{ClusterHealth, why_no_leader},
+    members::{PolledMember, from_overview, leader, statuses},
     options::{Format, Global},
     output::{format_span, line},
     recover::advice::lost_quorum,
 };
 use iosdb_core::Span;
-use iosdb_server::conditions::{COMMITS_STALLED, NO_LEADER};
+use iosdb_server::{
+    conditions::{COMMITS_STALLED, NO_LEADER},
+    overview::Overview,
+};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -32,6 +35,14 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     } else {
         Exit::Unhealthy
     })
+}
+
+/// The findings that a member shows in its console. It makes no test commit, because a page must not write.
+pub fn examine(overview: &Overview) -> Vec<Value> {
+    let members = from_overview(overview);
+    let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));
+    let commit = if has_leader { Ok(Span::ZERO) } else { Err(why_no_leader(&members)) };
+    all_findings(&members, &commit, None).iter().map(|finding| to_json(finding, &members)).collect()
 }
 
 /// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding

@@ -168,14 +168,7 @@ fn pause(time: Duration) {
 fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster)) = found else {
-        let member_count = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
-        let answered = statuses(members).count();
-        if answered == 0 {
-            return Err("no member answers from here, so the state of the cluster is unknown".to_owned());
-        }
-        return Err(format!(
-            "nothing is committed: there is no leader, and {answered} of {member_count} members answer"
-        ));
+        return Err(why_no_leader(members));
     };
     let failed = |why: String| format!("nothing is committed: {}, the leader, {why}", leader.name());
     let address = leader.endpoint.as_str();
@@ -192,6 +185,16 @@ fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> 
         Ok(ClientResponse::Refused { refusal, .. }) => Err(failed(format!("refuses: {refusal}"))),
         Ok(_) => Err(failed("sent an unexpected answer".to_owned())),
         Err(error) => Err(failed(format!("does not answer: {}", std::io::Error::from(error)))),
+    }
+}
+
+pub fn why_no_leader(members: &[PolledMember]) -> String {
+    let member_count = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
+    match statuses(members).count() {
+        0 => "no member answers from here, so the state of the cluster is unknown".to_owned(),
+        answered => {
+            format!("nothing is committed: there is no leader, and {answered} of {member_count} members answer")
+        }
     }
 }
 

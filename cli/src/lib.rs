@@ -94,7 +94,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     match command {
         Command::Init(arguments) => serve::init(&global, &arguments),
-        Command::Serve(serve) => serve::serve(&global, &serve),
+        Command::Serve(serve) => serve::serve(&global, &serve, doctor::examine),
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),

@@ -17,7 +17,10 @@ use iosdb_net::{
     clock::{Clock, unix_ns},
     names,
 };
-use iosdb_server::{Directory, Owner};
+use iosdb_server::{
+    Directory, Owner, Silence,
+    overview::{Answer, Overview},
+};
 use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
 
 /// The timeout per member, so that a hung member does not block the command.
@@ -103,6 +106,34 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let starts: Vec<Option<StartInfo>> = members.iter().map(|member| find_start(&members, member)).collect();
     members.iter_mut().zip(starts).for_each(|(member, start)| member.start = start);
     Ok(members)
+}
+
+/// The members as one of them sees them. None counts as local, because the reader is at a browser. A member that runs,
+/// but cannot be asked, is left out: a missing link is a finding of the member that has asked.
+pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
+    let (own, latency) = (&overview.own, overview.duration);
+    let midpoint_ns = own.host.unix_ns.saturating_sub(latency.0 / 2);
+    let has_link =
+        |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
+    let member = |(&node, answer): (&NodeId, &Result<Answer, Silence>)| {
+        let answer = match answer {
+            Ok(answer) => Ok(answer.report.clone()),
+            Err(Silence::Timeout) => Err("timed out".to_owned()),
+            Err(Silence::NoLink) if !has_link(node) => Err(format!("no link from {}", own.status.node)),
+            Err(_) => return None,
+        };
+        let launch = own.launches.get(&node).filter(|launch| launch.is_printable());
+        Some(PolledMember {
+            endpoint: own.client_addresses.get(&node).cloned().unwrap_or_default(),
+            node: Some(node),
+            clock_offset_ns: answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
+            answer,
+            latency,
+            is_connected: own.status.reachable.contains(&node),
+            start: launch.map(|launch| StartInfo { launch: launch.clone(), is_local: false, is_blank: false }),
+        })
+    };
+    overview.members.iter().filter_map(member).collect()
 }
 
 /// How a member was started, from its own report or that of another member.

@@ -16,7 +16,9 @@ use crate::{
 };
 use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;
-use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
+use iosdb_server::{
+    ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper, overview::Doctor,
+};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -54,7 +56,7 @@ pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerErr
 }
 
 /// Runs a member until shutdown or a fatal fault.
-pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
+pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, CommandError> {
     let mut file = file(global)?;
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
@@ -111,7 +113,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         // Forward instead of redirecting, because only this member treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
-    let server = Server::start(config, empty_store(&file));
+    let server = Server::start_with_doctor(config, empty_store(&file), doctor);
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     spawn_thread("free memory", allocator::return_free_memory)?;

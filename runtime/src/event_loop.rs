@@ -24,6 +24,7 @@ use crate::{
     host_info::HostInfo,
     links::peers::Peers,
     notes::{NoteLog, log_shortened_heartbeat},
+    overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
     slow::SlowLog,
     source::{Source, poll},
@@ -88,6 +89,7 @@ pub(crate) struct EventLoop<S> {
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
+    overview: Collector,
     audit_log: AuditLog,
     meter: Meter,
     surveys: Surveys,
@@ -107,6 +109,7 @@ pub(crate) struct Resources {
     pub(crate) note_log: NoteLog,
     pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
+    pub(crate) overview: Collector,
 }
 
 /// State of one loop iteration. The buffers are kept to reuse their memory.
@@ -146,7 +149,7 @@ impl<S: Service> EventLoop<S> {
             is_stopping: false,
             is_disk_blocked: false,
         };
-        let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info } = resources;
+        let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview } = resources;
         let meter = Meter::new(clock.now(), unix_ns());
         Self {
             node,
@@ -162,6 +165,7 @@ impl<S: Service> EventLoop<S> {
             slow_log,
             host_info,
             monitor: Monitor::new(),
+            overview,
             audit_log: AuditLog::default(),
             meter,
             surveys: Surveys::new(unix_ns()),
@@ -220,6 +224,7 @@ impl<S: Service> EventLoop<S> {
         let deadlines = [
             self.node.deadline().map(|(at, _)| at),
             Some(self.monitor.deadline()),
+            self.overview.deadline,
             self.peers.deadline(),
             self.clients.deadline(),
             self.surveys.deadline(),
@@ -289,6 +294,7 @@ impl<S: Service> EventLoop<S> {
             report: self.report(now),
             latencies: self.node.latencies().clone(),
             refusals: self.usage().refusals,
+            overview: self.overview.latest.clone(),
         }
     }
 
@@ -334,7 +340,7 @@ impl<S: Service> EventLoop<S> {
     /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
     fn perform_outputs(&mut self) -> Option<End> {
         let now = self.clock.now();
-        if self.has_surveys() {
+        if self.has_surveys(now) {
             self.advance_surveys(now);
         }
         if let Some(end) = self.queue_outputs(now) {

@@ -47,6 +47,7 @@ pub(crate) struct UsageSampler {
 struct Usage {
     disk: Utilization,
     memory: Utilization,
+    resident_bytes: u64,
 }
 
 impl UsageSampler {
@@ -57,7 +58,8 @@ impl UsageSampler {
         let (shared_usage, data) = (latest.clone(), data.to_owned());
         let sample_until_stopped = move || {
             loop {
-                let sample = Usage { disk: disk_usage(&data), memory: memory_usage() };
+                let sample =
+                    Usage { disk: disk_usage(&data), memory: memory_usage(), resident_bytes: process_bytes("VmRSS:") };
                 *shared_usage.lock().unwrap_or_else(PoisonError::into_inner) = sample;
                 if stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
@@ -66,6 +68,10 @@ impl UsageSampler {
         };
         thread::Builder::new().name("host-info".to_owned()).spawn(sample_until_stopped)?;
         Ok(Self { latest, _stop })
+    }
+
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.latest().resident_bytes
     }
 
     fn latest(&self) -> Usage {
@@ -146,7 +152,7 @@ impl ElectionCounter {
 impl HostInfo {
     /// The current facts, for a report.
     pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
-        let Usage { disk, memory } = self.usage_sampler.latest();
+        let Usage { disk, memory, .. } = self.usage_sampler.latest();
         let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::ELECTIONS_PERIOD);
         Host {
             version: crate::VERSION.to_owned(),

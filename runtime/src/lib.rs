@@ -32,6 +32,7 @@ mod metrics;
 mod notes;
 mod open_files;
 mod opening;
+pub mod overview;
 mod passwords;
 mod seam;
 mod server;
@@ -52,6 +53,7 @@ pub use server::{
     ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,
     format_to_join, restore, seal, write_for_owner,
 };
+pub use survey::Silence;
 
 /// The version of this build.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -8,11 +8,13 @@
 //! Neither side borrows from the other, so the client side can run on another thread or in a simulator. A status must
 //! be at least as recent as the replies that were delivered before it.
 
+use crate::overview::Overview;
 use iosdb_core::{
     Caller, Input, Latencies, Output, SessionId, Span,
     message::{Certificate, Refusals, Report, Utilization},
 };
 pub(crate) use iosdb_gateway::MemberStatus;
+use std::sync::Arc;
 
 /// The state of the node at one moment.
 #[derive(Clone, Debug)]
@@ -36,6 +38,7 @@ pub(crate) struct Diagnostics {
     pub(crate) latencies: Latencies,
     /// Counts of refusals since the member started.
     pub(crate) refusals: Refusals,
+    pub(crate) overview: Option<Arc<Overview>>,
 }
 
 /// The part of a member's report that only the client side knows.

@@ -13,6 +13,7 @@ use crate::{
     notes::NoteLog,
     open_files,
     opening::{self, Opening},
+    overview::{Collector, Doctor},
     slow::SlowLog,
     source::Source,
 };
@@ -170,11 +171,20 @@ impl Server {
     /// can be bound. During that time, and while the state is read, health checks report that the member is opening.
     /// Errors after the start are reported only by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
+        Self::start_with_doctor(config, service, |_| Vec::new())
+    }
+
+    /// Like [`Server::start`], and the overview of the console shows the findings of `doctor`.
+    pub fn start_with_doctor<S: Service + Send + 'static>(
+        config: ServerConfig,
+        service: S,
+        doctor: Doctor,
+    ) -> Result<Self, ServerError> {
         let (opened, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
-            let (mut event_loop, directory) = match open(&config, service, &stop) {
+            let (mut event_loop, directory) = match open(&config, service, doctor, &stop) {
                 Ok((event_loop, directory, waker)) => {
                     let _ = opened.send(Ok(Stopper { stop, waker }));
                     (event_loop, directory)
@@ -216,6 +226,7 @@ impl Server {
 fn open<S: Service + Send>(
     config: &ServerConfig,
     service: S,
+    doctor: Doctor,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
     let limits = open_files::fit_client_limits(config.limits);
@@ -276,6 +287,7 @@ fn open<S: Service + Send>(
         note_log: NoteLog::new(&metrics),
         slow_log,
         host_info,
+        overview: Collector::new(doctor),
     };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker))
 }

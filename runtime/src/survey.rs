@@ -17,10 +17,31 @@ const WAITING_OF_TENANT_MAX: usize = 16;
 const COST_BYTES: usize = 4 << 10;
 
 /// The answer of a member, or why there is none.
-pub(crate) type Part = Result<Vec<u8>, &'static str>;
+pub(crate) type Part = Result<Vec<u8>, Silence>;
 pub(crate) type Parts = BTreeMap<NodeId, Part>;
 
-const NO_ANSWER: Part = Err("it did not answer in time");
+const NO_ANSWER: Part = Err(Silence::Timeout);
+
+/// Why a survey lacks the answer of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Silence {
+    NoLink,
+    Timeout,
+    /// Its program knows no surveys, or answers in another format.
+    OtherVersion,
+    StaleRights,
+}
+
+impl Silence {
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::NoLink => "there is no link to it",
+            Self::Timeout => "it did not answer in time",
+            Self::OtherVersion => "it runs another version",
+            Self::StaleRights => "its copy of the users and roles is out of date",
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SurveyRequest {
@@ -57,6 +78,13 @@ impl Surveys {
             self.waiting.push_back(tenant, COST_BYTES, request);
         }
         has_room
+    }
+
+    /// Queues the member's own survey, for which there is always room. No connection gets its result.
+    pub(crate) fn push_overview(&mut self) {
+        let request =
+            SurveyRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };
+        self.waiting.push_back(request.caller.borrowed().tenant(), COST_BYTES, request);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {

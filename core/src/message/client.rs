@@ -162,7 +162,7 @@ impl Body {
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
             Body::Suggest | Body::Admin(Admin::Status | Admin::Roster) => Need::Right(Right::User),
-            Body::Admin(Admin::Survey(Topic::Top | Topic::Clients)) => Need::Right(Right::User),
+            Body::Admin(Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview)) => Need::Right(Right::User),
             Body::Admin(Admin::Report) => Need::Right(Right::Monitor),
             Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Need::Right(Right::Backup),
             Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Need::Right(Right::Operate),

@@ -12,6 +12,8 @@ pub enum Topic {
     Top,
     /// Connections and watches.
     Clients,
+    /// Reports and loads. Members ask for these on their own; a client gets an empty payload.
+    Overview,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

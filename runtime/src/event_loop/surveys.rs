@@ -3,7 +3,7 @@
 use super::EventLoop;
 use crate::{
     seam::ConnectionStatus,
-    survey::{Parts, SurveyRequest},
+    survey::{Parts, Silence, SurveyRequest},
     usage::{self, Viewer},
 };
 use iosdb_core::{
@@ -53,7 +53,7 @@ impl<S: Service> EventLoop<S> {
             Input::Client {
                 connection,
                 request: ClientRequest { tag, caller, body: Body::Admin(Admin::Survey(topic)) },
-            } => {
+            } if topic != Topic::Overview => {
                 self.admit_survey(now, SurveyRequest { connection, tag, topic, caller });
             }
             input => self.node.step(now, input, &mut self.state.out),
@@ -73,31 +73,35 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    pub(super) fn has_surveys(&self) -> bool {
-        !self.questions.is_empty() || self.surveys.deadline().is_some()
+    pub(super) fn has_surveys(&self, now: Time) -> bool {
+        !self.questions.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
     }
 
     /// Asks, answers and finishes what is due. Messages and responses join the outputs of the node.
     pub(super) fn advance_surveys(&mut self, now: Time) {
+        if self.overview.is_due(now) {
+            self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());
+            self.surveys.push_overview();
+        }
         let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
         if let Some((number, SurveyRequest { topic, caller, .. })) = self.surveys.start(now, &members) {
             for member in members {
                 match self.node.level_of(member) {
-                    None if member != me => self.surveys.record(number, member, Err("there is no link to it")),
+                    None if member != me => self.surveys.record(number, member, Err(Silence::NoLink)),
                     // An older program would close the link.
-                    Some(..INSIGHT_LEVEL) => self.surveys.record(number, member, Err("it runs an older version")),
+                    Some(..INSIGHT_LEVEL) => self.surveys.record(number, member, Err(Silence::OtherVersion)),
                     _ => self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() }),
                 }
             }
         }
         while let Some(question) = self.questions.pop_front_if(Question::collect_lists) {
             let Question { from, number, .. } = question;
-            let part = self.node.knows_rights_of(question.caller.borrowed()).then(|| self.answer_survey(now, question));
+            let may_answer = question.topic == Topic::Overview || self.node.knows_rights_of(question.caller.borrowed());
+            let part = may_answer.then(|| self.answer_survey(now, question));
             self.send_survey(from, SurveyMessage::Answer { number, part });
         }
-        while let Some((SurveyRequest { connection, tag, topic, .. }, parts)) = self.surveys.take_finished(now) {
-            let response = ClientResponse::Survey { tag, payload: Self::finish_survey(topic, parts).into() };
-            self.state.out.push(Output::Reply { connection, response });
+        while let Some((request, parts)) = self.surveys.take_finished(now) {
+            self.finish_survey(now, request, parts);
         }
     }
 
@@ -122,7 +126,7 @@ impl<S: Service> EventLoop<S> {
                 self.questions.push_back(Question { from, number, topic, caller, connections, lists });
             }
             SurveyMessage::Answer { number, part } => {
-                self.surveys.record(number, from, part.ok_or("its copy of the users and roles is out of date"));
+                self.surveys.record(number, from, part.ok_or(Silence::StaleRights));
             }
         }
     }
@@ -135,14 +139,16 @@ impl<S: Service> EventLoop<S> {
         match question.topic {
             Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
             Topic::Clients => usage::connections::part(question.connections, self.node.watches(), &viewer),
+            Topic::Overview => self.overview.part(self.report(now)),
         }
     }
 
-    /// The payload of the response to the client.
-    fn finish_survey(topic: Topic, parts: Parts) -> Vec<u8> {
-        match topic {
-            Topic::Top => usage::top::merge(parts),
-            Topic::Clients => usage::connections::merge(parts),
-        }
+    fn finish_survey(&mut self, now: Time, SurveyRequest { connection, tag, topic, .. }: SurveyRequest, parts: Parts) {
+        let payload = match topic {
+            Topic::Top => usage::top::merge(parts).into(),
+            Topic::Clients => usage::connections::merge(parts).into(),
+            Topic::Overview => return self.overview.finish(now, self.report(now), parts),
+        };
+        self.state.out.push(Output::Reply { connection, response: ClientResponse::Survey { tag, payload } });
     }
 }

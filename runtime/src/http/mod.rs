@@ -1,11 +1,12 @@
-//! The HTTP routes outside etcd's API: health checks and metrics, keys and values, and text commands.
+//! The HTTP routes outside etcd's API: health checks and metrics, keys and values, text commands, and the console.
 //!
-//! There is no compression and no authentication. Any program that can connect may use these routes;
 //! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
 
 mod checks;
 mod command;
+mod console;
 mod keys;
+mod overview;
 mod pages;
 mod probes;
 mod response;

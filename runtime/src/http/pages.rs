@@ -3,7 +3,7 @@
 use super::{
     checks,
     command::{self, Command},
-    keys, probes,
+    console, keys, overview, probes,
     response::Response,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use iosdb_core::{message::Report, rights::Right};
+use iosdb_core::{message::Report, rights::Right, service::Access};
 use iosdb_gateway::{
     CallCounts, Scope, Version,
     browsers::{self, AllowedHosts},
@@ -29,7 +29,10 @@ pub(super) enum Route {
     Execute(Command),
 }
 
-const PATHS_HELP: &str = "the paths are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
+const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+
+const PATHS_HELP: &str = "the paths are /ui/, /openapi.json, /overview, \
+                         /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
                          and POST /request with a line as its body";
 
@@ -51,23 +54,21 @@ pub(super) fn route(
         return Route::Respond(Response::text(200, methods).with_header("Allow", methods));
     }
     if is_key || is_command {
-        let command = match scope {
-            Scope::Full if is_key => keys::read(request),
-            Scope::Full => command::read(request),
-            Scope::Surplus => Err(Response::text(503, "not done: too many clients are connected; try again")),
-            Scope::Monitoring => {
-                Err(Response::text(403, "this address serves only health checks and metrics; use the `client` address"))
-            }
-        };
+        let command =
+            check_scope(scope).and_then(|()| if is_key { keys::read(request) } else { command::read(request) });
         let checked = command.and_then(|command| {
             let check = browsers::check(request, allowed_hosts, command.access);
             check.map(|()| command).map_err(|why| Response::text(403, why))
         });
         return checked.map_or_else(Route::Respond, Route::Execute);
     }
-    let probe = ["/livez", "/readyz"].into_iter().find(|probe| probes::is_subpath(path, probe));
-    Route::Respond(match probe.unwrap_or(path) {
-        "/metrics" | "/livez" | "/readyz" | "/health" | "/version"
+    let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));
+    let page = parent.unwrap_or(path);
+    if let ("/ui" | "/openapi.json" | "/overview", Err(refusal)) = (page, check_scope(scope)) {
+        return Route::Respond(refusal);
+    }
+    Route::Respond(match page {
+        "/metrics" | "/livez" | "/readyz" | "/health" | "/version" | "/ui" | "/openapi.json" | "/overview"
             if ![Method::GET, Method::HEAD].contains(request.method()) =>
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
@@ -77,8 +78,25 @@ pub(super) fn route(
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
+        "/overview" => match browsers::check(request, allowed_hosts, Access::Read) {
+            Ok(()) => return Route::Render(Some(Right::Monitor)),
+            Err(why) => Response::text(403, why),
+        },
+        "/ui" => console::file(path),
+        "/openapi.json" => Response::bytes(OPENAPI.into()).with_content_type("application/json"),
         _ => Response::text(404, format!("not found; {PATHS_HELP}")),
     })
+}
+
+/// Refuses a connection that may ask only for health checks and metrics.
+fn check_scope(scope: Scope) -> Result<(), Response> {
+    match scope {
+        Scope::Full => Ok(()),
+        Scope::Surplus => Err(Response::text(503, "not done: too many clients are connected; try again")),
+        Scope::Monitoring => {
+            Err(Response::text(403, "this address serves only health checks and metrics; use the `client` address"))
+        }
+    }
 }
 
 /// The page for a request with the route [`Route::Render`].
@@ -86,6 +104,7 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, r
     match uri.path() {
         "/metrics" => Response::text(200, registry.render(diagnostics, calls)).with_content_type(metrics::CONTENT_TYPE),
         "/health" => health(uri, &diagnostics.report),
+        "/overview" => overview::render(diagnostics.overview.as_deref()),
         _ => probes::readyz(uri, &diagnostics.report),
     }
 }

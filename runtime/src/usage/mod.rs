@@ -12,7 +12,7 @@ pub(crate) mod top;
 
 pub(crate) use meter::{Meter, Sample};
 
-use crate::survey::Parts;
+use crate::survey::{Parts, Silence};
 use iosdb_core::{
     CallerRef,
     rights::{Action, Right},
@@ -71,9 +71,11 @@ fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> 
 fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
     let mut missing = Vec::new();
     for (member, part) in parts {
-        match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| "its answer is malformed")) {
+        match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| Silence::OtherVersion)) {
             Ok(part) => merge(member.to_string(), part),
-            Err(reason) => missing.push(MissingMember { name: member.to_string(), reason: reason.to_owned() }),
+            Err(silence) => {
+                missing.push(MissingMember { name: member.to_string(), reason: silence.reason().to_owned() })
+            }
         }
     }
     missing

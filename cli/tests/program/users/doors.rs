@@ -140,8 +140,9 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     let routes = ["GET /keys/k", "HEAD /keys/k", "PUT /keys/k", "DELETE /keys/k", "GET /request/get/k", "GET /metrics"];
     for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic("eve"), 403), (&root, 200)] {
         routes.iter().for_each(|route| assert_eq!(ask(address, route, header, b"").0, status, "{route} {header}"));
+        assert_eq!(ask(address, "GET /overview", header, b"").0, status);
         assert_eq!(ask(address, "POST /request", header, b"put k 2").0, status);
-        for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version"] {
+        for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version", "GET /ui/", "GET /openapi.json"] {
             assert_eq!(ask(address, open, header, b"").0, 200, "{open}");
         }
     }

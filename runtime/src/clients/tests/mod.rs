@@ -174,7 +174,7 @@ impl Fixture {
                 ..Host::default()
             },
         };
-        Diagnostics { report, latencies, refusals }
+        Diagnostics { report, latencies, refusals, overview: None }
     }
 
     fn turns(&mut self, count: usize) {

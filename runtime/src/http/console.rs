@@ -1,0 +1,42 @@
+//! Serves the files of the web console, from `runtime/console`. They hold no data, so they need no login.
+
+use super::response::Response;
+
+/// Scripts, styles and requests come from this member only, no string becomes markup, and no page frames the console.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+                      require-trusted-types-for 'script'; trusted-types 'none'";
+
+macro_rules! files {
+    ($($name:literal)*) => { &[$(($name, include_str!(concat!("../../console/", $name)))),*] };
+}
+
+const FILES: &[(&str, &str)] = files! {
+    "index.html" "icon.svg" "style.css" "main.js"
+    "api.js" "bytes.js" "chart.js" "dialog.js" "diff.js" "dom.js" "format.js" "icons.js" "live.js" "widgets.js"
+    "pages/access.js" "pages/clients.js" "pages/history.js" "pages/key.js" "pages/keys.js" "pages/locks.js"
+    "pages/login.js" "pages/overview.js" "pages/undo.js"
+};
+
+/// The response for `/ui`, or for a path below it.
+pub(super) fn file(path: &str) -> Response {
+    let name = match path.strip_prefix("/ui/") {
+        // All addresses are relative, so that a proxy may serve the member below a path of its own.
+        None => return Response::text(308, "the console is at /ui/").with_header("Location", "ui/"),
+        Some("") => "index.html",
+        Some(name) => name,
+    };
+    let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else {
+        return Response::text(404, "not found; the console is at /ui/");
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Response::bytes((*text).into())
+        .with_content_type(content_type)
+        .with_header("Content-Security-Policy", POLICY)
+        .with_header("Referrer-Policy", "same-origin")
+}

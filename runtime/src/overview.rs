@@ -1,0 +1,124 @@
+//! The reports and loads of all members, for the overview of the console.
+//!
+//! Each member [surveys](crate::survey) the others all the time, so that its charts also cover the minutes before
+//! somebody opens them. The reports of one survey are from the same moment, which makes their indexes comparable.
+
+use crate::survey::{Part, Parts, Silence};
+use iosdb_core::{Histogram, Latencies, NodeId, Span, Time, message::Report};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, OnceLock},
+};
+
+const INTERVAL: Span = Span::secs(2);
+/// The timeline covers five minutes.
+const TIMELINE_POINTS: usize = 150;
+
+/// Returns findings as `ios doctor --json` prints them. It runs on an event loop and must not block.
+pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
+
+/// The result of one survey.
+#[derive(Debug)]
+pub struct Overview {
+    /// The report of the member that has asked, from the end of the survey.
+    pub own: Report,
+    pub duration: Span,
+    /// Includes the member that has asked.
+    pub members: BTreeMap<NodeId, Result<Answer, Silence>>,
+    /// The loads in this survey and in earlier ones, oldest first.
+    pub(crate) timeline: VecDeque<Arc<Loads>>,
+    pub(crate) doctor: Doctor,
+    /// An overview is rendered once, however many callers ask for it.
+    pub(crate) rendered: OnceLock<bytes::Bytes>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Answer {
+    pub(crate) load: Load,
+    #[serde(with = "iosdb_core::message::extended_report")]
+    pub report: Report,
+}
+
+#[derive(Debug)]
+pub(crate) struct Loads {
+    pub(crate) unix_ns: u64,
+    pub(crate) by_member: Vec<(NodeId, Load)>,
+}
+
+/// The work of one member between its last two surveys.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Load {
+    pub(crate) writes: Rate,
+    pub(crate) reads: Rate,
+    pub(crate) resident_bytes: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rate {
+    pub(crate) per_second: f64,
+    pub(crate) mean_latency: Span,
+}
+
+impl Rate {
+    fn between(earlier: &Histogram, later: &Histogram, elapsed: Span) -> Self {
+        let count = later.count() - earlier.count();
+        let mean_ns = (later.sum_ns() - earlier.sum_ns()) / u128::from(count.max(1));
+        Self { per_second: count as f64 * 1e9 / elapsed.0.max(1) as f64, mean_latency: Span(mean_ns as u64) }
+    }
+}
+
+pub(crate) struct Collector {
+    doctor: Doctor,
+    /// The start of the last survey, and the node's latencies at that time.
+    started: (Time, Latencies),
+    /// When [`Collector::start`] is due. `None` during a survey.
+    pub(crate) deadline: Option<Time>,
+    load: Load,
+    pub(crate) latest: Option<Arc<Overview>>,
+}
+
+impl Collector {
+    pub(crate) fn new(doctor: Doctor) -> Self {
+        let started = (Time::ZERO, Latencies::default());
+        Self { doctor, started, deadline: Some(Time::ZERO), load: Load::default(), latest: None }
+    }
+
+    pub(crate) fn is_due(&self, now: Time) -> bool {
+        self.deadline.is_some_and(|at| at <= now)
+    }
+
+    /// Measures the load of this member at the start of a survey.
+    pub(crate) fn start(&mut self, now: Time, latencies: &Latencies, resident_bytes: u64) {
+        let (at, earlier) = std::mem::replace(&mut self.started, (now, latencies.clone()));
+        self.deadline = None;
+        self.load = Load {
+            writes: Rate::between(&earlier.writes, &latencies.writes, now.since(at)),
+            reads: Rate::between(&earlier.reads, &latencies.reads, now.since(at)),
+            resident_bytes,
+        };
+    }
+
+    /// The answer of this member to a survey.
+    pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
+        // The peer has the others already, and they are most of a report.
+        report.launches.retain(|node, _| *node == report.status.node);
+        postcard::to_allocvec(&Answer { report, load: self.load }).expect("a vector has room")
+    }
+
+    pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
+        let decode = |part: Part| postcard::from_bytes::<Answer>(&part?).map_err(|_| Silence::OtherVersion);
+        let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
+        // A learner is not among the members that it asks.
+        members.entry(own.status.node).or_insert_with(|| Ok(Answer { report: own.clone(), load: self.load }));
+        let loads = members.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?.load)));
+        let mut timeline = self.latest.as_ref().map(|latest| latest.timeline.clone()).unwrap_or_default();
+        if timeline.len() == TIMELINE_POINTS {
+            timeline.pop_front();
+        }
+        timeline.push_back(Arc::new(Loads { unix_ns: own.host.unix_ns, by_member: loads.collect() }));
+        let (duration, doctor, rendered) = (now.since(self.started.0), self.doctor, OnceLock::new());
+        self.latest = Some(Arc::new(Overview { own, duration, members, timeline, doctor, rendered }));
+        self.deadline = Some(self.started.0 + INTERVAL);
+    }
+}
