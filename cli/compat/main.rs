@@ -13,6 +13,7 @@ mod fixture;
 
 mod archive;
 mod client_port;
+mod console;
 mod differential;
 mod etcd_clients;
 mod etcd_import;

@@ -1,0 +1,175 @@
+//! Drives Chromium with its DevTools protocol, over two pipes.
+
+use crate::{
+    fixture::Process,
+    tools::{INSTALL_HINT, tool},
+};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value, json};
+use std::{
+    io::{BufRead, BufReader, Write},
+    os::unix::process::CommandExt,
+    process::{Command, Stdio},
+    sync::mpsc::{Receiver, channel},
+    thread,
+    time::{Duration, Instant},
+};
+use tempfile::TempDir;
+
+const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
+const FLAGS: &str = "--headless --no-sandbox --disable-gpu --no-first-run --no-proxy-server --no-startup-window \
+                     --disable-background-networking --disable-component-update --disable-dev-shm-usage \
+                     --disable-extensions --remote-debugging-pipe";
+/// A browser is slow on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Any uncaught exception or violation of the content security policy fails the test.
+pub struct Browser {
+    process: Process,
+    messages: Receiver<Value>,
+    last_id: u64,
+    /// The tab that gets the commands.
+    pub tab: Value,
+    pub clicks: usize,
+    _home: TempDir,
+}
+
+impl Browser {
+    pub fn open(url: &str) -> Self {
+        Self::open_in(tempfile::tempdir().unwrap(), url)
+    }
+
+    /// `home` may have certificates, and settings in its directory `profile`.
+    pub fn open_in(home: TempDir, url: &str) -> Self {
+        let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
+        let program = program.unwrap_or_else(|| panic!("Chromium is missing. {INSTALL_HINT}"));
+        let mut command = tool("sh");
+        command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, program]);
+        command.args(FLAGS.split(' ')).envs([("HOME", home.path()), ("TMPDIR", home.path())]).process_group(0);
+        let mut process = Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()));
+        let (output, (sender, messages)) = (BufReader::new(process.0.stdout.take().unwrap()), channel());
+        let mut received = output.split(0).map_while(|bytes| serde_json::from_slice(&bytes.ok()?).ok());
+        thread::spawn(move || received.try_for_each(|message| sender.send(message)));
+        let mut browser = Self { process, messages, last_id: 0, tab: Value::Null, clicks: 0, _home: home };
+        browser.new_tab(url);
+        browser
+    }
+
+    /// Returns the tab that was in use before.
+    pub fn new_tab(&mut self, url: &str) -> Value {
+        let previous = self.tab.take();
+        let target = self.send("Target.createTarget", json!({"url": "about:blank"}))["targetId"].take();
+        self.tab = self.send("Target.attachToTarget", json!({"targetId": target, "flatten": true}))["sessionId"].take();
+        self.send("Runtime.enable", json!({}));
+        self.send("Log.enable", json!({}));
+        // The console pauses in a hidden tab.
+        self.send("Emulation.setFocusEmulationEnabled", json!({"enabled": true}));
+        self.resize(1280);
+        self.visit(url);
+        previous
+    }
+
+    fn send(&mut self, method: &str, parameters: Value) -> Value {
+        self.last_id += 1;
+        let mut command = json!({"id": self.last_id, "method": method, "params": parameters});
+        if !self.tab.is_null() {
+            command["sessionId"] = self.tab.clone();
+        }
+        self.process.0.stdin.as_mut().unwrap().write_all(format!("{command}\0").as_bytes()).unwrap();
+        loop {
+            let mut message = self.messages.recv_timeout(TIMEOUT).unwrap_or_else(|why| panic!("{command}: {why}"));
+            let is_violation = message["params"]["entry"]["source"] == "security";
+            assert!(message["method"] != "Runtime.exceptionThrown" && !is_violation, "{message:#}");
+            if message["id"] == self.last_id {
+                return message["result"].take();
+            }
+        }
+    }
+
+    pub fn resize(&mut self, width: u32) {
+        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        self.send("Emulation.setDeviceMetricsOverride", screen);
+    }
+
+    pub fn visit(&mut self, url: &str) {
+        let result = self.send("Page.navigate", json!({"url": url}));
+        assert!(result["errorText"].is_null(), "{url}: {result}");
+    }
+
+    /// Opens another view of the console, and waits until all its data is drawn.
+    pub fn view(&mut self, address: &str) {
+        self.wait("document.querySelector('main').id");
+        self.run(&format!("window.previous = document.querySelector('main'); location.hash = {}", json!(address)));
+        self.wait("!previous.isConnected && document.querySelector('main').ariaBusy == 'false'");
+    }
+
+    /// The value of a script, or null if it fails.
+    pub fn run(&mut self, script: &str) -> Value {
+        let parameters = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
+        self.send("Runtime.evaluate", parameters)["result"]["value"].take()
+    }
+
+    #[track_caller]
+    pub fn wait(&mut self, condition: &str) {
+        let started = Instant::now();
+        while self.run(&format!("Boolean({condition})")) != true {
+            assert!(started.elapsed() < TIMEOUT, "never true: {condition}\n{}", self.run("document.body.innerText"));
+            thread::sleep(Duration::from_millis(40));
+        }
+    }
+
+    /// Waits until an element that matches `selector` shows `text`.
+    #[track_caller]
+    pub fn expect(&mut self, selector: &str, text: &str) {
+        self.wait(&find(selector, text));
+    }
+
+    /// Clicks such an element, once a pointer can reach it. One script does both, because a live view may move.
+    #[track_caller]
+    pub fn click(&mut self, selector: &str, text: &str) {
+        let click = "it => {
+            it.scrollIntoView({ block: 'center' });
+            const { x, y, width, height } = it.getClientRects()[0];
+            if (it.disabled || !it.contains(document.elementFromPoint(x + width / 2, y + height / 2))) return false;
+            it.focus();
+            it.click();
+            return true;
+        }";
+        self.wait(&format!("({click})({})", find(selector, text)));
+        self.clicks += 1;
+    }
+
+    /// Replaces the text of the field `name`, which must have the focus.
+    #[track_caller]
+    pub fn fill(&mut self, name: &str, text: &str) {
+        self.wait(&format!("document.activeElement.name == '{name}'"));
+        self.run("document.activeElement.select()");
+        self.send("Input.insertText", json!({"text": text}));
+    }
+
+    pub fn press(&mut self, key: Key) {
+        for kind in ["keyDown", "keyUp"] {
+            let (name, text) = (format!("{key:?}"), if key == Key::Enter { "\r" } else { "" });
+            let event = json!({"type": kind, "key": name, "windowsVirtualKeyCode": key as u8, "text": text});
+            self.send("Input.dispatchKeyEvent", event);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Key {
+    Tab = 9,
+    Enter = 13,
+    Escape = 27,
+}
+
+fn find(selector: &str, text: &str) -> String {
+    let shows = format!("it.checkVisibility() && it.textContent.includes({})", json!(text));
+    format!("[...document.querySelectorAll({})].find(it => {shows})", json!(selector))
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.process.0), Signal::KILL);
+    }
+}

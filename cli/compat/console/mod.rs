@@ -1,0 +1,264 @@
+//! The web console in Chromium, against real clusters.
+
+mod chromium;
+mod users;
+
+use crate::fixture::{
+    Cluster, Process, eventually,
+    http::ask,
+    incident::{DELETED, FLOODED, Incident, LOCK, REWRITTEN},
+};
+use chromium::{Browser, Key};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::{
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+fn console_of(cluster: &Cluster, id: u8) -> String {
+    format!("http://{}/ui", cluster.client_address(id))
+}
+
+fn within_three_clicks(browser: &mut Browser, answer: impl FnOnce(&mut Browser)) {
+    browser.view("/overview");
+    browser.clicks = 0;
+    answer(browser);
+    assert!(browser.clicks <= 3, "{} clicks", browser.clicks);
+}
+
+#[test]
+fn each_question_of_an_incident_is_answered_within_three_clicks() {
+    let cluster = Cluster::start(3, "");
+    let browser = &mut Browser::open(&console_of(&cluster, (cluster.leader() + 1) % 3));
+    let incident = Incident::play(&cluster);
+    within_three_clicks(browser, |browser| {
+        browser.click("nav a", "Clients");
+        browser.expect("[aria-label='Busiest clients'] tbody tr:first-child", "collector");
+        browser.expect("[aria-label='Busiest prefixes'] tbody tr:first-child", FLOODED);
+    });
+    within_three_clicks(browser, |browser| {
+        browser.wait("parseFloat(document.querySelector('[aria-label=Requests] .legend b').textContent) > 0");
+        browser.click("a.figure", "Data");
+        browser.expect("tbody tr:first-child .node", FLOODED);
+    });
+    let lock = format!("[aria-label={LOCK}]");
+    within_three_clicks(browser, |browser| {
+        browser.click("nav a", "Locks");
+        for fact in ["holds", &format!("pid {}", incident.holder), " ago"] {
+            browser.expect(&format!("{lock} tbody tr:first-child"), fact);
+        }
+        browser.expect(&lock, "1 waiter");
+    });
+    within_three_clicks(browser, |browser| {
+        browser.click("nav a", "Keys");
+        browser.click(&format!("[aria-label='Expand {DELETED}']"), "");
+        browser.click(".node a", &REWRITTEN[DELETED.len()..]);
+        browser.expect("[aria-label=Details]", "deployer");
+        browser.expect("[aria-label=Details] time", " ago");
+    });
+    within_three_clicks(browser, |browser| {
+        browser.click("nav a", "History");
+        browser.fill("filter", DELETED);
+        browser.press(Key::Enter);
+        browser.expect(".breadcrumbs", DELETED);
+        browser.click(&format!("#revision-{} button", incident.deletion), "Undo");
+        browser.click("dialog button", "Change 19 keys");
+        browser.expect("dialog", "19 keys restored, 1 key left alone");
+        browser.expect("dialog tr:has(.warn)", REWRITTEN);
+    });
+    assert_eq!(cluster.ios(&["get", "--prefix", DELETED]).matches("old").count(), 19);
+    assert_eq!(cluster.ios(&["get", REWRITTEN]), "new\n");
+
+    browser.view("/locks");
+    browser.click(&format!("{lock} button"), "Revoke");
+    browser.expect("dialog", "The holder runs on until it notices");
+    browser.click("dialog button", "Revoke lease");
+    browser.wait(&format!("!document.body.textContent.includes('pid {}')", incident.holder));
+}
+
+#[test]
+fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "color", "blue"]);
+    let mut browser = Browser::open("about:blank");
+    let leader = cluster.leader();
+    let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    browser.visit(&console_of(&cluster, leader));
+    browser.expect(".figure", "3 of 3 members up");
+    let at_leader = browser.new_tab(&console_of(&cluster, follower));
+    browser.expect(".figure", "3 of 3 members up");
+
+    cluster.kill(leader);
+    browser.expect(".members tr:has(.bad)", &format!("n{leader}"));
+    browser.expect(".members .badge", "leader");
+    let doctor = cluster.command(&["doctor", "--json"]).output().unwrap();
+    let findings: Vec<Value> = serde_json::from_slice(&doctor.stdout).unwrap();
+    let finding = findings.iter().find(|finding| finding["node"] == leader).unwrap();
+    browser.expect(".findings .command", finding["commands"][0].as_str().unwrap());
+
+    let at_follower = std::mem::replace(&mut browser.tab, at_leader);
+    browser.expect(".banner", &format!("n{leader} does not answer"));
+    browser.click(".banner a", &format!("n{third}"));
+    browser.expect(".brand", &format!("n{third}"));
+
+    browser.tab = at_follower;
+    cluster.signal(third, Signal::STOP);
+    browser.expect(".banner", "has no leader");
+    browser.expect(".findings", "there is no leader, and 1 of 3 members answer");
+    browser.click("nav a", "Keys");
+    cluster.signal(third, Signal::CONT);
+    browser.expect(".node", "color");
+    browser.wait("document.querySelector('.banner:empty')");
+}
+
+#[test]
+fn the_second_of_two_editors_sees_the_conflict() {
+    let cluster = Cluster::start(1, "");
+    let console = console_of(&cluster, cluster.leader());
+    let mut browser = Browser::open(&format!("{console}/#/keys"));
+    browser.expect(".empty", "No keys here");
+    browser.click("button", "New key");
+    browser.fill("key", "app/größe");
+    browser.press(Key::Tab);
+    browser.fill("value", r#"{"id":12345678901234567890}"#);
+    browser.click("dialog button", "Save");
+    browser.expect(".value.json", r#""id": 12345678901234567890"#);
+    browser.click("button", "Edit");
+    browser.fill("value", "mine");
+
+    let address = browser.run("location.href");
+    let first = browser.new_tab(address.as_str().unwrap());
+    browser.click("button", "Edit");
+    browser.fill("value", "theirs");
+    browser.click("dialog button", "Save");
+    browser.expect(".value", "theirs");
+
+    browser.tab = first;
+    // The page behind the editor is live, but the editor keeps the revision with which it began.
+    browser.expect(".value", "theirs");
+    browser.click("dialog button", "Save");
+    browser.expect("dialog del", "theirs");
+    browser.expect("dialog ins", "mine");
+    assert_eq!(cluster.ios(&["get", "app/größe"]), "theirs\n");
+    browser.click("dialog input:invalid", "");
+    browser.click("dialog button", "Overwrite");
+    browser.expect(".value", "mine");
+
+    browser.click("button", "Delete");
+    cluster.ios(&["put", "app/größe", "newer"]);
+    browser.click("dialog button", "Delete key");
+    browser.expect("dialog", "Somebody has changed this key");
+    browser.press(Key::Escape);
+    browser.expect(".value", "newer");
+    browser.click("button", "Delete");
+    browser.click("dialog button", "Delete key");
+    browser.expect(".empty", "This key does not exist");
+
+    browser.view("/history?prefix=app/");
+    browser.click(".revision:nth-of-type(3) button", "Revert");
+    browser.click("dialog button", "Change 1 key");
+    browser.expect("dialog", "1 key restored");
+    assert_eq!(cluster.ios(&["get", "app/größe"]), "theirs\n");
+}
+
+#[test]
+fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
+    const MARKUP: &str = r#""><img src=x onerror=hacked=1>"#;
+    let cluster = Cluster::start(1, "");
+    let address = cluster.client_address(cluster.leader());
+    let (script, agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
+    let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let put = |key: &str, value: &[u8]| assert_eq!(ask(address, &format!("PUT /keys/{key}"), &agent, value).0, 200);
+    cluster.ios(&["role", "add", "any"]);
+    cluster.ios(&["role", "grant", "any", "read", MARKUP]);
+    let _clients = [&["lock", MARKUP, "--", "sleep", "600"][..], &["watch", MARKUP]]
+        .map(|line| Process::start(cluster.command(&[]).args(line).stdout(Stdio::null()).stderr(Stdio::null())));
+    put(&"w".repeat(2000), &[b'w'; 100_000]);
+    put("%e2%80%aetxt.exe", b"");
+    put("%ff%00&%23", b"\xff\0\r\n");
+    let mut browser = Browser::open(&console_of(&cluster, 0));
+    browser.resize(360);
+    let views = [
+        ("/overview", "1 of 1 member up"),
+        ("/keys", r"\xe2\x80\xaetxt.exe"),
+        ("/keys?search=onerror", MARKUP),
+        ("/keys?order=history", MARKUP),
+        (&format!("/keys?prefix={key}/"), MARKUP),
+        (&format!("/key?key={key}"), "<script>hacked=1</script>"),
+        (&format!("/key?key={key}&as=text"), "<script>hacked=1</script>"),
+        (&format!("/key?key={key}&as=hex"), "5b 22 3c 73"),
+        (&format!("/key?key={}", "w".repeat(2000)), "This is the beginning"),
+        ("/history", "<script>hacked=1</script>"),
+        ("/locks", MARKUP),
+        ("/locks?tab=leases", MARKUP),
+        ("/clients", MARKUP),
+        ("/clients?tab=connections", "native"),
+        ("/clients?tab=watches", MARKUP),
+        ("/access", MARKUP),
+        ("/constructor", "No such page"),
+    ];
+    for (view, text) in views {
+        put(&key, json!([script, view.len()]).to_string().as_bytes());
+        browser.view(view);
+        browser.expect("main", text);
+        assert_eq!(browser.run("!window.hacked && !document.querySelector('main img, main script')"), true, "{view}");
+        assert_eq!(browser.run("document.documentElement.scrollWidth <= innerWidth"), true, "{view}");
+    }
+    browser.view("/keys");
+    browser.click(".node a", r"\xff\x00&#");
+    browser.click("button", "Edit");
+    browser.click("dialog button", "Save");
+    browser.expect("#toast", "Saved");
+    assert_eq!(ask(address, "GET /keys/%ff%00&%23", "", b"").2, b"\xff\0\r\n");
+    let head = ask(address, "GET /ui/", "", b"").1;
+    assert!(
+        ["script-src 'self';", "frame-ancestors 'none'", "trusted-types 'none'"].iter().all(|it| head.contains(it))
+    );
+}
+
+/// The mark holds for an optimised program, so `.ci/run` runs this test with `--release`.
+#[test]
+fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
+    let cluster = Cluster::start(1, "");
+    let address = cluster.client_address(cluster.leader());
+    for batch in 0..2000 {
+        // One half is on a single level, and the other in a thousand prefixes.
+        let prefix = if batch < 1000 { format!("flat/{batch:03}") } else { format!("tree/{batch}/") };
+        let line = Vec::from_iter((0..500).map(|key| format!("put {prefix}{key:03} {key:032}"))).join("; ");
+        eventually("the keys are written", || ask(address, "POST /request", "", line.as_bytes()).0 == 200);
+    }
+    let mut browser = Browser::open(&console_of(&cluster, 0));
+    browser.expect(".figure", "1,000,000");
+    let log_length = cluster.log(0).len();
+    let views = [
+        ("/overview", "1,000,000"),
+        ("/keys", "1,000,000 keys"),
+        ("/keys?order=history", "tree/"),
+        ("/keys?prefix=flat/", "Show more"),
+        ("/keys?prefix=tree/", "Show more"),
+        ("/keys?search=1999/499", "1 key"),
+        ("/key?key=flat/000000", "created"),
+        ("/history", "tree/1999/"),
+        ("/history?prefix=flat/000", "flat/000"),
+        ("/locks", "No locks"),
+        ("/locks?tab=leases", "No leases"),
+        ("/clients", "Busiest clients"),
+        ("/access", "ios:monitor"),
+    ];
+    let medians = views.map(|(view, text)| {
+        let mut times = [(); 3].map(|()| {
+            browser.view("/nothing");
+            let started = Instant::now();
+            browser.view(view);
+            browser.expect("main", text);
+            started.elapsed()
+        });
+        times.sort();
+        println!("{view}: {times:.0?}");
+        (times[1], view)
+    });
+    let log = &cluster.log(0)[log_length..];
+    assert!(!log.contains("slow request"), "{log}");
+    assert!(medians.iter().all(|(median, _)| *median < Duration::from_secs(1)), "{medians:.0?}");
+}
