@@ -19,6 +19,10 @@ const WINDOW: Span = Span::secs(5);
 /// This many requests of a client in one window are all followed. Of further ones, one in [`SAMPLE_WEIGHT`] is.
 const UNSAMPLED_MAX: u64 = 1000;
 const SAMPLE_WEIGHT: u64 = 64;
+/// After this many requests of all clients in one window, a lower limit applies. Otherwise a load from many clients
+/// would never be sampled.
+const BUSY_REQUESTS: u64 = 20_000;
+const BUSY_UNSAMPLED_MAX: u64 = 16;
 /// A key counts for its prefixes down to this level.
 const LEVELS_MAX: usize = 3;
 /// The most requests that are followed at a time.
@@ -57,6 +61,7 @@ pub(crate) struct Totals {
 
 #[derive(Default)]
 struct Window {
+    requests: u64,
     clients: Sketch<(Arc<Sample>, Counts)>,
     prefixes: Sketch<(Box<[u8]>, Counts)>,
 }
@@ -74,7 +79,6 @@ struct Followed {
 pub(crate) struct Meter {
     /// Unknown to clients, so that they cannot choose their bucket or evade the sample.
     seed: u64,
-    request_count: u64,
     now: Time,
     started_at: Time,
     window_end: Time,
@@ -88,7 +92,7 @@ pub(crate) struct Meter {
 impl Meter {
     pub(crate) fn new(now: Time, seed: u64) -> Self {
         let (windows, followed, heaviest) = Default::default();
-        Self { seed, request_count: 0, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
+        Self { seed, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
     }
 
     /// Sets the time at which the next requests have arrived.
@@ -114,11 +118,12 @@ impl Meter {
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Admin(_) => (false, 0),
         };
         let Some(client) = request.caller.borrowed().hash_without_port(self.seed) else { return };
-        let (_, counts) = self.windows[0].clients.add(client, 1, || (Sample::of(request).into(), Counts::default()));
+        let Window { requests, clients, .. } = &mut self.windows[0];
+        let (_, counts) = clients.add(client, 1, || (Sample::of(request).into(), Counts::default()));
         counts.add_requests(1, is_write, bytes);
-        self.request_count += 1;
-        let is_sampled = counts.requests > UNSAMPLED_MAX;
-        if !is_sampled || mix(mix(self.seed, self.request_count), 0).is_multiple_of(SAMPLE_WEIGHT) {
+        *requests += 1;
+        let is_sampled = counts.requests > if *requests > BUSY_REQUESTS { BUSY_UNSAMPLED_MAX } else { UNSAMPLED_MAX };
+        if !is_sampled || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
             let (id, weight) = (self.id_of(connection, request.key()), if is_sampled { SAMPLE_WEIGHT } else { 1 });
             let followed = Followed { id, client, sample: Sample::of(request).into(), weight, arrived_at: self.now };
             self.follow(followed, is_write, bytes);
@@ -127,7 +132,7 @@ impl Meter {
 
     #[inline(never)]
     fn follow(&mut self, request: Followed, is_write: bool, bytes: usize) {
-        let Window { clients, prefixes } = &mut self.windows[0];
+        let Window { clients, prefixes, .. } = &mut self.windows[0];
         for prefix in request.sample.prefixes() {
             let hash = xxh3_64_with_seed(prefix, self.seed);
             let (_, counts) = prefixes.add(hash, request.weight, || (prefix.into(), Counts::default()));
