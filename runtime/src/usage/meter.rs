@@ -7,7 +7,7 @@
 use super::{shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
-    Caller, CallerRef, ConnectionId, Span, Time,
+    Caller, CallerRef, ConnectionId, Principal, Span, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
 use iosdb_store::{Keys, Reply, Summary, levels};
@@ -281,6 +281,8 @@ impl Sample {
 
     fn of(ClientRequest { caller, body, .. }: &ClientRequest) -> Self {
         match body {
+            // The member checks a password or a token for a client whose user is not known yet.
+            _ if caller.borrowed().principal() == Principal::Member => Self::new(caller, None, "login"),
             Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload),
             Body::Watch { payload, .. } => Self::new(caller, Summary::of_watch(payload), "watch"),
             Body::Admin(_) => Self::new(caller, None, "administration"),
