@@ -126,6 +126,12 @@ fn doctor_finds_a_wrong_clock() {
     });
     let found = findings(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
+    // Once that member has led, the history has its time.
+    cluster.ios(&["transfer", "--to", "1"]);
+    cluster.ios(&["put", "k", "1"]);
+    let is_reported = |(id, what): &(Option<u64>, String)| *id != Some(1) && what.contains("lies in the future");
+    eventually("the doctor finds the time in the future", || findings(&cluster).iter().any(is_reported));
+    assert_eq!(cluster.command(&["get", "k", "--at", "0s"]).output().unwrap().status.code(), Some(4));
     // Stop the member gracefully: if it is killed, `faketime` leaves shared memory behind.
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);

@@ -4,12 +4,10 @@ use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
 };
-use iosdb_core::{Revision, UnixTime, service::Access, units};
+use iosdb_core::{Revision, UnixTime, message::Host, service::Access, units};
+use iosdb_net::clock::unix_ns;
 use iosdb_store::{Operation, OperationReply, Reply, encode_list};
 use std::{fmt, str::FromStr};
-
-/// How far a leader's clock may be ahead of this machine's.
-const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
@@ -57,11 +55,7 @@ impl Moment {
 
 /// No correct clock of a leader shows this time yet.
 pub fn future() -> UnixTime {
-    UnixTime(now().0 + CLOCK_TOLERANCE_MS)
-}
-
-fn now() -> UnixTime {
-    UnixTime::from_nanos(iosdb_net::clock::unix_ns())
+    UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
 }
 
 /// The revision at `time`, and the current one.
@@ -88,7 +82,7 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text, now())
+        Self::parse(text, UnixTime::from_nanos(unix_ns()))
     }
 }
 

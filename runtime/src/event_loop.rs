@@ -32,7 +32,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
+    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time, UnixTime,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
@@ -376,7 +376,9 @@ impl<S: Service> EventLoop<S> {
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
         let ClientUsage { connections, memory, refusals, certificate } = self.usage();
+        let is_future = |time: &UnixTime| time.since(UnixTime::from_nanos(unix_ns())) > Host::CLOCK_TOLERANCE;
         let host = Host {
+            future_time: self.node.service().time_of_day().filter(is_future),
             commit_wait: self.monitor.commit_wait(now, report.status.applied),
             clients: connections,
             client_memory: memory,

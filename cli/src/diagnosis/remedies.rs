@@ -120,6 +120,11 @@ pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
     "look for a leader that crashed, or a disk, network or processor that stalls, or raise `election_timeout`".into()
 }
 
+pub(super) fn time_in_future(_: &Subject<'_>) -> Advice {
+    "correct the clocks of all members, and give revisions to --at, --from and --to; only a restore sets that time back"
+        .into()
+}
+
 pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
     // address.

@@ -137,32 +137,33 @@ pub struct LastBackup {
     pub overdue_at: Option<UnixTime>,
 }
 
-/// Encodes a report at the end of a message, followed by its [`LastBackup`] if it has one. A cluster with older members
-/// has none, so old and new programs read the reports of each other during an upgrade.
+/// Encodes a report at the end of a message, followed by its [`LastBackup`] and [`Host::future_time`] if it has
+/// either. A cluster with older members has neither, so old and new programs read the reports of each other during an
+/// upgrade.
 pub mod extended_report {
-    use super::{Deserialize, LastBackup, Report, Serialize};
+    use super::{Deserialize, LastBackup, Report, Serialize, UnixTime};
     use core::borrow::Borrow;
     use serde::{Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
         let report: &Report = report.borrow();
-        match report.usage.backup {
-            Some(backup) => (report, backup).serialize(serializer),
-            None => report.serialize(serializer),
+        match (report.usage.backup, report.host.future_time) {
+            (None, None) => report.serialize(serializer),
+            extension => (report, extension).serialize(serializer),
         }
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>, R: From<Report>>(deserializer: D) -> Result<R, D::Error> {
-        let (mut report, Extension(backup)): (Report, _) = Deserialize::deserialize(deserializer)?;
-        report.usage.backup = backup;
+        let (mut report, Extension(extension)): (Report, _) = Deserialize::deserialize(deserializer)?;
+        (report.usage.backup, report.host.future_time) = extension;
         Ok(report.into())
     }
 
-    struct Extension(Option<LastBackup>);
+    struct Extension((Option<LastBackup>, Option<UnixTime>));
 
     impl<'de> Deserialize<'de> for Extension {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            Ok(Self(LastBackup::deserialize(deserializer).ok()))
+            Ok(Self(Deserialize::deserialize(deserializer).unwrap_or_default()))
         }
     }
 }
@@ -276,6 +277,9 @@ pub struct Host {
     pub refusals: Refusals,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
+    /// The time of day in the replicated state, if it is far ahead of this clock. Only [`extended_report`] encodes it.
+    #[serde(skip)]
+    pub future_time: Option<UnixTime>,
 }
 
 /// How many times a member has refused clients because it had reached one of its limits.
@@ -340,6 +344,8 @@ impl fmt::Display for Storage {
 }
 
 impl Host {
+    /// A time of day that is further ahead of a clock lies in the future.
+    pub const CLOCK_TOLERANCE: Span = Span::secs(60);
     /// The period for [`Host::recent_elections`].
     pub const ELECTIONS_PERIOD: Span = Span::secs(600);
 }

@@ -97,6 +97,7 @@ conditions! {
     QUOTA_NEARLY_FULL = warning("quota-nearly-full", quota_nearly_full);
     BACKUP_OVERDUE = warning("backup-overdue", backup_overdue);
     MANY_ELECTIONS = warning("many-elections", many_elections);
+    TIME_IN_FUTURE = warning("time-in-future", time_in_future);
     LISTENS_ON_LOOPBACK = warning("listens-on-loopback", listens_on_loopback);
     CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
     CERTIFICATE_REJECTED = warning("certificate-rejected", certificate_rejected);
@@ -224,6 +225,11 @@ fn many_elections(report: &Report) -> Option<String> {
     let (elections, minutes) = (report.host.recent_elections, Host::ELECTIONS_PERIOD.0 / 60_000_000_000);
     (elections >= MANY_ELECTIONS_MIN)
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
+}
+
+fn time_in_future(report: &Report) -> Option<String> {
+    let time = report.host.future_time?;
+    Some(format!("the time of the history, {time}, lies in the future: all changes get that time until it has passed"))
 }
 
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different
