@@ -44,7 +44,6 @@ pub mod text;
 pub mod undo;
 mod author;
 mod backup;
-mod changes;
 mod codec;
 mod limits;
 mod paging;
@@ -58,18 +57,18 @@ mod watch;
 
 pub use author::{Author, ProgramName, Stamp};
 pub use backup::BackupFilter;
-pub use changes::{ChangePage, ChangeQuery, NEEDS_INSIGHT_LEVEL, StampedEvent};
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
 pub use reply::{
-    BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, Reply, ReplyError,
+    BriefReply, ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply,
+    ReplyError, StampedEvent,
 };
 pub use request::{
-    BadRequest, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
-    Transaction, check, encode, is_refresh, split_rewrites,
+    BadRequest, ChangeQuery, Compare, Keys, NEEDS_INSIGHT_LEVEL, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease,
+    Range, Relation, SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
 pub use store::{Limits, Store, TTL_MAX, TTL_MIN};
 pub use summary::Summary;
-pub use watch::{Event, Watch};
+pub use watch::Watch;

@@ -25,8 +25,11 @@
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
+mod changes;
+
+pub use changes::{ChangePage, Event, StampedEvent};
+
 use super::{
-    ChangePage,
     auth::{AuthError, AuthReply},
     codec::{Codec, Cursor, List, push_bytes, push_tagged, push_words},
     limits::WorkLimits,

@@ -10,13 +10,12 @@
 //! no buffer.
 
 use crate::{
-    Keys, List, Pair,
-    codec::{Codec, Cursor, encode_list, push_bytes, push_words},
+    Keys,
+    codec::{Codec, Cursor, encode_list},
     reply::PAIR_OVERHEAD_BYTES,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
-use iosdb_core::Revision;
 
 /// The encoded size of a deletion event in bytes, without the previous entry.
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {
@@ -73,32 +72,5 @@ impl<'a> Codec<'a> for Watch<'a> {
             no_deletes: flags & 4 != 0,
             stale: flags & 8 != 0,
         })
-    }
-}
-
-/// One change of a key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event<'a> {
-    pub revision: Revision,
-    /// The entry after the change. For a deletion it has no value, and of its metadata only `modified` is set.
-    pub pair: Pair<'a>,
-    pub deleted: bool,
-    pub previous: Option<Pair<'a>>,
-}
-
-impl<'a> Codec<'a> for Event<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_words(out, [self.revision.0]);
-        self.pair.encode(out);
-        out.push(u8::from(self.deleted));
-        let previous = self.previous.map_or(Vec::new(), |pair| encode_list(&[pair]));
-        push_bytes(out, &previous);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (revision, pair, deleted) = (Revision(from.u64()?), Pair::decode(from)?, from.flag()?);
-        let previous = List::<Pair<'a>>::new(from.bytes()?);
-        let previous = if previous.is_empty() { None } else { Some(previous.into_iter().next()??) };
-        Some(Self { revision, pair, deleted, previous })
     }
 }

@@ -4,10 +4,12 @@
 //! a request that contains one is a transaction. Decoding copies nothing.
 
 mod arguments;
+mod changes;
 mod operation;
 mod transaction;
 
 pub use arguments::{Keys, Order, Part, Put, PutLease, Range, SortBy};
+pub use changes::{ChangeQuery, NEEDS_INSIGHT_LEVEL};
 pub use operation::{Operation, is_refresh};
 pub use transaction::{Compare, Relation, Target, Transaction};
 

@@ -1,47 +1,43 @@
-//! Reads of the history: the changes of some keys with their times and authors, page by page.
+//! Changes of keys, as watches and reads of the history return them.
 //!
 //! ```text
-//! query   keys  first u64  last u64  cursor u64  limit u32  value bytes u32  newest first u8  previous u8
 //! page    change*  cursor u64  oldest u64  now u64
 //! change  event  time u64  author  value length u32  previous length u32  compacted u8
 //! ```
 //! A cursor of 0 stands for none.
 
+use super::Pair;
 use crate::{
-    Event, Keys, List, Stamp,
-    codec::{Codec, Cursor, push_bytes, push_words},
+    Stamp,
+    codec::{Codec, Cursor, List, encode_list, push_bytes, push_words},
 };
 use alloc::vec::Vec;
 use iosdb_core::{Revision, UnixTime};
 
-/// The reason for refusing a request that members of older versions could not execute.
-pub const NEEDS_INSIGHT_LEVEL: &str =
-    "this request needs level 4: install this version on all members, then run `ios cluster upgrade`";
-
-/// Selects changes of the history.
+/// One change of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ChangeQuery<'a> {
-    pub keys: Keys<'a>,
-    /// The lowest revision. The read fails if it is compacted. With 0, the read takes whatever is retained.
-    pub first: Revision,
-    /// The highest revision, which may lie in the future.
-    pub last: Revision,
-    pub newest_first: bool,
-    /// [`ChangePage::cursor`] of the previous page. It is valid at every member.
-    pub cursor: Option<u64>,
-    /// Maximum number of changes in the page.
-    pub limit: u32,
-    /// Values are cut to this length.
-    pub value_bytes: u32,
-    /// With each change, also return the entry as it was before.
-    pub previous: bool,
+pub struct Event<'a> {
+    pub revision: Revision,
+    /// The entry after the change. For a deletion it has no value, and of its metadata only `modified` is set.
+    pub pair: Pair<'a>,
+    pub deleted: bool,
+    pub previous: Option<Pair<'a>>,
 }
 
-impl<'a> ChangeQuery<'a> {
-    /// All retained changes of these keys, oldest first, with whole values and previous entries.
-    pub const fn new(keys: Keys<'a>) -> Self {
-        let (first, last, limit, value_bytes) = (Revision(0), Revision(u64::MAX), u32::MAX, u32::MAX);
-        Self { keys, first, last, newest_first: false, cursor: None, limit, value_bytes, previous: true }
+impl<'a> Codec<'a> for Event<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.revision.0]);
+        self.pair.encode(out);
+        out.push(u8::from(self.deleted));
+        let previous = self.previous.map_or(Vec::new(), |pair| encode_list(&[pair]));
+        push_bytes(out, &previous);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (revision, pair, deleted) = (Revision(from.u64()?), Pair::decode(from)?, from.flag()?);
+        let previous = List::<Pair<'a>>::new(from.bytes()?);
+        let previous = if previous.is_empty() { None } else { Some(previous.into_iter().next()??) };
+        Some(Self { revision, pair, deleted, previous })
     }
 }
 
@@ -67,28 +63,6 @@ pub struct ChangePage<'a> {
     pub oldest: Revision,
     /// The time of the last batch. No later change has an earlier time. Unknown if the cluster keeps no times yet.
     pub now: UnixTime,
-}
-
-impl<'a> Codec<'a> for ChangeQuery<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.keys.encode(out);
-        push_words(out, [self.first.0, self.last.0, self.cursor.unwrap_or(0)]);
-        out.extend_from_slice([self.limit, self.value_bytes].map(u32::to_le_bytes).as_flattened());
-        out.extend([self.newest_first, self.previous].map(u8::from));
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self {
-            keys: Keys::decode(from)?,
-            first: Revision(from.u64()?),
-            last: Revision(from.u64()?),
-            cursor: Some(from.u64()?).filter(|cursor| *cursor > 0),
-            limit: from.u32()?,
-            value_bytes: from.u32()?,
-            newest_first: from.flag()?,
-            previous: from.flag()?,
-        })
-    }
 }
 
 impl<'a> Codec<'a> for StampedEvent<'a> {

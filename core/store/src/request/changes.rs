@@ -1,0 +1,64 @@
+//! A read of the history: the changes of some keys with their times and authors, page by page.
+//!
+//! ```text
+//! query   keys  first u64  last u64  cursor u64  limit u32  value bytes u32  newest first u8  previous u8
+//! ```
+//! A cursor of 0 stands for none.
+
+use super::Keys;
+use crate::codec::{Codec, Cursor, push_words};
+use alloc::vec::Vec;
+use iosdb_core::Revision;
+
+/// The reason for refusing a request that members of older versions could not execute.
+pub const NEEDS_INSIGHT_LEVEL: &str =
+    "this request needs level 4: install this version on all members, then run `ios cluster upgrade`";
+
+/// Selects changes of the history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeQuery<'a> {
+    pub keys: Keys<'a>,
+    /// The lowest revision. The read fails if it is compacted. With 0, the read takes whatever is retained.
+    pub first: Revision,
+    /// The highest revision, which may lie in the future.
+    pub last: Revision,
+    pub newest_first: bool,
+    /// The cursor of the previous page. It is valid at every member.
+    pub cursor: Option<u64>,
+    /// Maximum number of changes in the page.
+    pub limit: u32,
+    /// Values are cut to this length.
+    pub value_bytes: u32,
+    /// With each change, also return the entry as it was before.
+    pub previous: bool,
+}
+
+impl<'a> ChangeQuery<'a> {
+    /// All retained changes of these keys, oldest first, with whole values and previous entries.
+    pub const fn new(keys: Keys<'a>) -> Self {
+        let (first, last, limit, value_bytes) = (Revision(0), Revision(u64::MAX), u32::MAX, u32::MAX);
+        Self { keys, first, last, newest_first: false, cursor: None, limit, value_bytes, previous: true }
+    }
+}
+
+impl<'a> Codec<'a> for ChangeQuery<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.keys.encode(out);
+        push_words(out, [self.first.0, self.last.0, self.cursor.unwrap_or(0)]);
+        out.extend_from_slice([self.limit, self.value_bytes].map(u32::to_le_bytes).as_flattened());
+        out.extend([self.newest_first, self.previous].map(u8::from));
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self {
+            keys: Keys::decode(from)?,
+            first: Revision(from.u64()?),
+            last: Revision(from.u64()?),
+            cursor: Some(from.u64()?).filter(|cursor| *cursor > 0),
+            limit: from.u32()?,
+            value_bytes: from.u32()?,
+            newest_first: from.flag()?,
+            previous: from.flag()?,
+        })
+    }
+}
