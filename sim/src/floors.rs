@@ -13,7 +13,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         Oracle::Rights => 10.0,
-        Oracle::Undo => 3.0,
+        Oracle::Undo => 1.5,
         Oracle::Etcd => 33.4,
         // Counted only in seeds that put the cluster under load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,

@@ -58,7 +58,7 @@ marks! {
     ExecutesLater = "executes_later",
     /// A key changes between the plan of an undo and its write.
     UndoConflict = "undo_conflict",
-    /// An undo repeats a request of its writes, because the outcome is unknown or no member has accepted it.
+    /// A request that applies an undo is sent again, for example after an unknown outcome.
     UndoRepeated = "undo_repeated",
     /// A leader repairs damaged records on its own disk from its peers.
     LeaderRepaired = "leader_repaired",

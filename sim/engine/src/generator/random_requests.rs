@@ -25,5 +25,5 @@ pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. 
         let other_keys_bytes = u64::from(workload.keys) * (200 + u64::from(workload.value));
         cluster.quota_bytes = draw.range(0, other_keys_bytes.min(5000)) + draw.range(300, 1500);
     }
-    workload.undo = workload.random_clients > 0 && !draw.one_in(3);
+    workload.undo = workload.random_clients > 0;
 }

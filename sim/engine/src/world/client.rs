@@ -55,7 +55,7 @@ pub struct SimClient {
     pub watches_begun: u64,
     pub recipes: Recipes,
     pub store_client: StoreClient,
-    pub undo: Option<super::undo::Undo>,
+    pub undo_client: super::undo::UndoClient,
 }
 
 /// The state of a client's connection to one endpoint.

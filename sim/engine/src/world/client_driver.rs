@@ -74,7 +74,7 @@ impl World {
                 watches_begun: 0,
                 recipes: Recipes::default(),
                 store_client: StoreClient::default(),
-                undo: None,
+                undo_client: Default::default(),
             });
             self.begin_watches(client_id);
             self.begin_claims(client_id);

@@ -56,7 +56,8 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         client.store_client.requests_begun += 1;
         let (incarnation, number) = (client.incarnation, client.store_client.requests_begun);
-        if number <= requests_max {
+        if number <= requests_max + client.undo_client.request_count {
+            let pause_max = if client.undo_client.is_busy() { Span::ZERO } else { pause_max };
             let pause = self.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
             let item = Scheduled::StoreRequest { client: (client_id, incarnation) };
             self.queue.put(self.now() + pause, Class::Ready, item);

@@ -21,47 +21,88 @@ use iosdb_store::{
     undo::{Action, Applier, Planner, Scope, Step},
 };
 
-/// The undo that a client has in progress.
+/// A client sends at most this many requests for undos, besides its random ones.
+const REQUESTS_MAX: u64 = 40;
+
+#[derive(Clone, Debug, Default)]
+pub struct UndoClient {
+    pub request_count: u64,
+    undo: Option<Undo>,
+}
+
 #[derive(Clone, Debug)]
-pub struct Undo {
+struct Undo {
     planner: Planner,
     applier: Applier,
     /// The number of the client's request that the undo waits for.
     awaited: u64,
 }
 
+impl UndoClient {
+    /// If so, the client's next request follows without a pause.
+    pub fn is_busy(&self) -> bool {
+        self.undo.is_some() && self.request_count < REQUESTS_MAX
+    }
+}
+
+impl Undo {
+    /// Takes back some of the latest changes of `keys`, if there are any.
+    fn draw(random: &mut Random, model: &StoreModel, keys: Keys<'_>) -> Option<Self> {
+        let end = model.state().revision.next();
+        let recent = model.changes_in(Revision(0), end).iter().rev().filter(|it| keys.contains(&it.after.key));
+        let first = recent.take(1 + random.below(6) as usize).last()?.revision;
+        let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
+        let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
+        Some(Self { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited: 0 })
+    }
+
+    /// A request that changes a key which the undo is about to write.
+    fn interference(&self, random: &mut Random) -> Option<Bytes> {
+        self.applier.request()?;
+        let key = self.applier.steps().find(|step| step.action.writes())?.key;
+        let operations = [Operation::AllowRewrites, Operation::put(key, b"newer"), Operation::delete(key)];
+        Some(encode_list(&operations[..2 + random.below(2) as usize]).into())
+    }
+}
+
 impl World {
-    /// The request with this number, if it belongs to an undo or lists leases. The client's other requests cause
-    /// conflicts.
+    /// The request with this number, if it belongs to an undo, interferes with one, or lists leases.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let mut random = Random::new(self.choose, client_id, !(number as u32));
-        let slot = &mut self.clients[usize::from(client_id)].undo;
-        let keys = Keys::From(random_key(random.below(3)));
-        match random.below(if slot.is_some() { 3 } else { 24 }) {
-            0 | 1 => {}
-            3 => {
-                let locks = *random.pick(&[None, Some(Keys::ALL), Some(Keys::ALL), Some(keys)]);
-                let from = LeaseCursor { lease: LeaseId(random.below(4) / 3 * (1 << 59)), key: keys.first() };
-                return Some(encode_list(&[Operation::DescribeLeases(LeaseQuery { locks, from })]).into());
-            }
-            _ => return None,
+        let client = &mut self.clients[usize::from(client_id)].undo_client;
+        if client.request_count == REQUESTS_MAX {
+            return None;
         }
-        let undo = slot.get_or_insert_with(|| {
-            let (model, end) = (&self.model_check.model, self.model_check.model.state().revision.next());
-            let recent = model.changes_in(Revision(0), end).iter().rev().filter(|it| keys.contains(&it.after.key));
-            let first = recent.take(1 + random.below(6) as usize).last().map_or(end, |change| change.revision);
-            let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
-            let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
-            Undo { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited: 0 }
-        });
-        undo.awaited = number;
-        let Some((_, request)) = undo.applier.request() else { return undo.planner.request() };
-        self.model_check.undo_scopes.insert(request.clone(), undo.planner.scope());
+        let keys = Keys::From(random_key(random.below(3)));
+        if client.undo.is_none() && random.below(5) == 0 {
+            client.undo = Undo::draw(&mut random, &self.model_check.model, keys);
+        }
+        let Some(undo) = &mut client.undo else {
+            let locks = *random.pick(&[None, Some(Keys::ALL), Some(Keys::ALL), Some(keys)]);
+            let from = LeaseCursor { lease: *random.pick(&[0, 0, 0, 1 << 59].map(LeaseId)), key: keys.first() };
+            let listing = Operation::DescribeLeases(LeaseQuery { locks, from });
+            return (random.below(16) == 0).then(|| encode_list(&[listing]).into());
+        };
+        client.request_count += 1;
+        if let Some(request) = undo.interference(&mut random).filter(|_| random.below(4) == 0) {
+            return Some(request);
+        }
+        let Some((_, request)) = undo.applier.request() else {
+            undo.awaited = number;
+            return undo.planner.request();
+        };
+        // Few requests time out, so some outcomes are ignored too.
+        if random.below(6) > 0 {
+            undo.awaited = number;
+        }
+        if self.model_check.undo_scopes.insert(request.clone(), undo.planner.scope()).is_some() {
+            self.outcome.marks.insert(Mark::UndoRepeated);
+        }
         Some(request)
     }
 
     pub(super) fn on_undo_outcome(&mut self, client_id: u8, number: u64, outcome: &Outcome) {
-        let slot = &mut self.clients[usize::from(client_id)].undo;
+        let slot = &mut self.clients[usize::from(client_id)].undo_client.undo;
         let Some(mut undo) = slot.take_if(|undo| undo.awaited == number) else { return };
         let is_applying = undo.applier.request().is_some();
         let result = match outcome {
@@ -70,19 +111,14 @@ impl World {
                 undo.planner.on_reply(*revision, reply).map(|page| undo.applier = Applier::new(&page))
             }
             Outcome::NotDone { why: WhyNotDone::Refused(_) } => return,
-            Outcome::NotDone { .. } | Outcome::Unknown { .. } => {
-                if is_applying {
-                    self.outcome.marks.insert(Mark::UndoRepeated);
-                }
-                Ok(())
-            }
+            Outcome::NotDone { .. } | Outcome::Unknown { .. } => Ok(()),
         };
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
             undo.applier.steps().for_each(|step| self.check_reported_step(step, undo.planner.scope()));
         }
         if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
-            self.clients[usize::from(client_id)].undo = Some(undo);
+            self.clients[usize::from(client_id)].undo_client.undo = Some(undo);
         }
     }
 
