@@ -33,6 +33,7 @@ mod etcd_metrics;
 mod etcd_watch;
 mod history;
 mod http;
+mod incident;
 mod inspect;
 mod interactive;
 mod json_gateway;

@@ -1,0 +1,44 @@
+//! Answers each of the five questions of `docs/insight.md` about [an incident](crate::fixture::incident).
+
+use crate::fixture::{
+    Cluster, code_and_text, eventually,
+    incident::{DELETED, FLOODED, Incident, LOCK, REWRITTEN},
+};
+use serde_json::Value;
+
+#[test]
+fn each_question_is_answered_by_one_command() {
+    let cluster = Cluster::start(3, "");
+    let incident = Incident::play(&cluster);
+    let ask = |line: &[&str]| -> Vec<Value> {
+        let answer = cluster.ios(&[line, &["--json"]].concat());
+        answer.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    };
+
+    // On a busy machine, the set-up of the incident may be the busiest client for some seconds.
+    eventually("the collector is the one who hammers the cluster", || {
+        let top = &ask(&["top"])[0];
+        top["clients"][0]["program"] == "collector" && top["prefixes"][0]["prefix"] == FLOODED
+    });
+
+    assert_eq!(ask(&["du"])[0]["prefixes"][0]["prefix"], FLOODED);
+
+    let lock = &ask(&["lock", "ls"])[0]["locks"][0];
+    let (holder, host) = (&lock["holders"][0], rustix::system::uname().nodename().to_string_lossy().into_owned());
+    assert!(lock["name"] == LOCK && lock["waiters"].as_array().unwrap().len() == 1, "{lock}");
+    assert!(holder["host"] == host && holder["process"] == incident.holder && holder["program"] == "sleep", "{lock}");
+    assert!((1..600_000_000_000).contains(&holder["age_ns"].as_u64().unwrap()), "{lock}");
+
+    let history = ask(&["history", REWRITTEN]);
+    let deletion = history.iter().find(|change| change["revision"] == incident.deletion).unwrap();
+    let author = deletion["author"]["program"].as_str().unwrap();
+    assert!(author.starts_with("ios") && deletion["time"].is_string(), "{deletion}");
+    assert_eq!(history[0]["author"]["program"], "deployer");
+
+    let undo = ["undo", &incident.deletion.to_string(), "--yes", "--timeout", "15s"];
+    let (code, report) = code_and_text(&mut cluster.command(&undo));
+    assert!(report.contains(&format!("leave    {REWRITTEN}: it has changed since\n")), "{report}");
+    assert!(report.contains("19 restored, 0 deleted, 1 left alone") && code == 3, "{report}");
+    let all_old: String = (0..20).map(|number| format!("{DELETED}{number:02}, old\n")).collect();
+    assert_eq!(cluster.ios(&["ls", DELETED]), all_old.replace("07, old", "07, new"));
+}
