@@ -26,6 +26,8 @@
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
 mod changes;
+pub(crate) mod leases;
+pub(crate) mod undo;
 
 pub use changes::{ChangePage, Event, StampedEvent};
 
@@ -33,13 +35,13 @@ use super::{
     auth::{AuthError, AuthReply},
     codec::{Codec, Cursor, List, push_bytes, push_tagged, push_words},
     limits::WorkLimits,
-    locks::LeasePage,
     stream::Page,
-    undo::PlanPage,
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span, UnixTime};
+use leases::LeasePage;
+use undo::PlanPage;
 
 /// The revisions, version and lease of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

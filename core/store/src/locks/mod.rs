@@ -1,17 +1,16 @@
-//! Who holds which lock: the read that describes leases, and the queues that their keys form.
+//! Who holds which lock: the keys that take part in one, and the queues that they form.
 
 #[cfg(feature = "files")]
 mod queues;
 
+pub use crate::{
+    reply::leases::{LeasePage, LeaseRow},
+    request::leases::{LeaseCursor, LeaseQuery},
+};
 #[cfg(feature = "files")]
 pub use queues::{LockListing, Participant, Queue};
 
-use crate::{
-    Codec, Cursor, Keys, List, Pair, Stamp,
-    codec::{push_bytes, push_words},
-};
-use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Span, UnixTime};
+use iosdb_core::LeaseId;
 
 /// A row has this many bytes of its key's value.
 pub const SHOWN_VALUE_BYTES_MAX: usize = 1024;
@@ -34,89 +33,6 @@ pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
         Some((name, permits.parse().ok()?)).filter(|_| is_lease(16) || is_lease(10))
     };
     in_queue().or(key.starts_with(PYTHON_PREFIX).then_some((key, 1)))
-}
-
-/// A read of one page of leases, in the order of their ids.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseQuery<'a> {
-    /// With `Some`, there is a row for each of these keys that [takes part in a lock](claim_of). With `None`, there is
-    /// one for each lease, with its first key.
-    pub locks: Option<Keys<'a>>,
-    pub from: LeaseCursor<'a>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LeaseCursor<'a> {
-    pub lease: LeaseId,
-    pub key: &'a [u8],
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeasePage<'a> {
-    /// May be empty even if more pages follow.
-    pub rows: List<'a, LeaseRow<'a>>,
-    pub next: Option<LeaseCursor<'a>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseRow<'a> {
-    pub lease: LeaseId,
-    pub ttl: Span,
-    /// Measured from the log time of the last batch.
-    pub left: Span,
-    /// 0 in a list of locks, whose reader may have no right to the other keys.
-    pub key_count: u64,
-    pub granted: Stamp<'a>,
-    pub pair: Option<Pair<'a>>,
-    /// The time of the key's last write.
-    pub written: UnixTime,
-}
-
-impl<'a> Codec<'a> for LeaseCursor<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.lease.encode(out);
-        push_bytes(out, self.key);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { lease: LeaseId::decode(from)?, key: from.bytes()? })
-    }
-}
-
-impl<'a> Codec<'a> for LeaseQuery<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.locks.encode(out);
-        self.from.encode(out);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { locks: Codec::decode(from)?, from: Codec::decode(from)? })
-    }
-}
-
-impl<'a> Codec<'a> for LeasePage<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_bytes(out, self.rows.bytes());
-        self.next.encode(out);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { rows: List::new(from.bytes()?), next: Codec::decode(from)? }).filter(|it| it.rows.is_valid())
-    }
-}
-
-impl<'a> Codec<'a> for LeaseRow<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_words(out, [self.lease.0, self.ttl.0, self.left.0, self.key_count, self.written.0]);
-        self.granted.encode(out);
-        self.pair.encode(out);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (lease, ttl, left) = (LeaseId::decode(from)?, Span::decode(from)?, Span::decode(from)?);
-        let (key_count, written) = (from.u64()?, UnixTime(from.u64()?));
-        Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(from)?, pair: Codec::decode(from)? })
-    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@
 
 mod arguments;
 mod changes;
+pub(crate) mod leases;
 mod operation;
 mod transaction;
+pub(crate) mod undo;
 
 pub use arguments::{Keys, Order, Part, Put, PutLease, Range, SortBy};
 pub use changes::{ChangeQuery, NEEDS_INSIGHT_LEVEL};

@@ -31,14 +31,12 @@
 //! Keys, values and lists are encoded as a length (u32) and that many bytes. Integers are little-endian. `flags` say
 //! which optional fields follow.
 
-use super::{Compare, Keys, Part, Put, PutLease, Range, Target, arguments::flags};
+use super::{Compare, Keys, Part, Put, PutLease, Range, Target, arguments::flags, leases::LeaseQuery, undo::PlanQuery};
 use crate::{
     ChangeQuery,
     auth::AuthRequest,
     codec::{Codec, Cursor, List, push_bytes, push_numbers, push_tagged, push_words},
-    locks::LeaseQuery,
     stream::BackupRequest,
-    undo::PlanQuery,
 };
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, Span, UnixTime, message::Alarm};

@@ -14,113 +14,19 @@ mod planner;
 #[cfg(test)]
 mod tests;
 
+pub use crate::{
+    reply::undo::{Action, Content, PlanPage, Step},
+    request::undo::{PlanQuery, Scope},
+};
 pub use applier::{Applier, BATCH_BYTES_MAX};
 pub use merge::{Merge, Side};
 pub use planner::Planner;
 
-use crate::{
-    Codec, Cursor, Keys, List, Pair,
-    codec::{push_bytes, push_words},
-    locks::claim_of,
-};
-use alloc::vec::Vec;
+use crate::{Pair, locks::claim_of};
 use iosdb_core::{LeaseId, Revision};
 
 /// A step has this many bytes of the value that it replaces.
 pub const REPLACED_BYTES_MAX: usize = 64;
-
-/// The changes to take back.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scope {
-    pub first: Revision,
-    /// Inclusive. `Revision(0)` is the current revision.
-    pub last: Revision,
-    /// Takes back only the last change of each key within the revisions, and only if it is a deletion.
-    pub deletions_only: bool,
-    /// Includes keys whose lease exists, except those of locks.
-    pub with_leases: bool,
-}
-
-impl Scope {
-    /// All changes after `revision`.
-    pub fn after(revision: Revision, with_leases: bool) -> Self {
-        Self { first: Revision(revision.0.saturating_add(1)), last: Revision(0), deletions_only: false, with_leases }
-    }
-}
-
-/// A read of one page of a plan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlanQuery<'a> {
-    pub keys: Keys<'a>,
-    pub scope: Scope,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlanPage<'a> {
-    /// May be empty even if more pages follow.
-    pub steps: List<'a, Step<'a>>,
-    /// The key at which to continue.
-    pub next: Option<&'a [u8]>,
-}
-
-/// The part of an entry that a write can restore.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Content<'a> {
-    pub value: &'a [u8],
-    pub lease: LeaseId,
-}
-
-/// A key whose state differs from the wanted one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Step<'a> {
-    pub key: &'a [u8],
-    pub action: Action,
-    /// `None` if the key should not exist.
-    pub wanted: Option<Content<'a>>,
-    /// The start of the current value, if the key exists.
-    pub replaced: Option<&'a [u8]>,
-    /// The revision of the key's last write. For an absent key, a revision since which it is absent.
-    pub changed: Revision,
-}
-
-/// What happens to a key. All but the first two leave it alone.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
-    Restore,
-    Delete,
-    Conflict,
-    Leased,
-    LeaseEnded,
-    Lock,
-    TooLarge,
-}
-
-impl Action {
-    const ALL: [Action; 7] = {
-        use Action::*;
-        [Restore, Delete, Conflict, Leased, LeaseEnded, Lock, TooLarge]
-    };
-
-    pub fn writes(self) -> bool {
-        self.obstacle().is_none()
-    }
-
-    pub fn name(self) -> &'static str {
-        ["restore", "delete", "conflict", "leased", "lease-ended", "lock", "too-large"][self as usize]
-    }
-
-    /// Why the key is left alone.
-    pub fn obstacle(self) -> Option<&'static str> {
-        Some(match self {
-            Action::Restore | Action::Delete => return None,
-            Action::Conflict => "it has changed since",
-            Action::Leased => "it has or had a lease",
-            Action::LeaseEnded => "its lease has ended",
-            Action::Lock => "it belongs to a lock, an election or a semaphore",
-            Action::TooLarge => "its write exceeds a size limit",
-        })
-    }
-}
 
 /// The number of steps of each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -185,57 +91,5 @@ impl<'a> Candidate<'a> {
         };
         let replaced = current.map(|it| &it.value[..it.value.len().min(REPLACED_BYTES_MAX)]);
         Some(Step { key: self.key, action, wanted, replaced, changed: self.changed })
-    }
-}
-
-impl<'a> Codec<'a> for PlanQuery<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let Scope { first, last, deletions_only, with_leases } = self.scope;
-        self.keys.encode(out);
-        push_words(out, [first.0, last.0]);
-        out.extend([deletions_only, with_leases].map(u8::from));
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (keys, first, last) = (Keys::decode(from)?, Revision(from.u64()?), Revision(from.u64()?));
-        Some(Self { keys, scope: Scope { first, last, deletions_only: from.flag()?, with_leases: from.flag()? } })
-    }
-}
-
-impl<'a> Codec<'a> for PlanPage<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_bytes(out, self.steps.bytes());
-        self.next.encode(out);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { steps: List::new(from.bytes()?), next: Codec::decode(from)? }).filter(|it| it.steps.is_valid())
-    }
-}
-
-impl<'a> Codec<'a> for Content<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_bytes(out, self.value);
-        self.lease.encode(out);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { value: from.bytes()?, lease: LeaseId::decode(from)? })
-    }
-}
-
-impl<'a> Codec<'a> for Step<'a> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_bytes(out, self.key);
-        out.push(self.action as u8);
-        self.wanted.encode(out);
-        self.replaced.encode(out);
-        push_words(out, [self.changed.0]);
-    }
-
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (key, action) = (from.bytes()?, *Action::ALL.get(usize::from(from.u8()?))?);
-        let (wanted, replaced) = (Codec::decode(from)?, Codec::decode(from)?);
-        Some(Self { key, action, wanted, replaced, changed: Revision(from.u64()?) })
     }
 }

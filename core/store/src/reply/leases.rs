@@ -1,0 +1,56 @@
+//! Leases with their owners and keys.
+
+use super::Pair;
+use crate::{
+    Stamp,
+    codec::{Codec, Cursor, List, push_bytes, push_words},
+    request::leases::LeaseCursor,
+};
+use alloc::vec::Vec;
+use iosdb_core::{LeaseId, Span, UnixTime};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeasePage<'a> {
+    /// May be empty even if more pages follow.
+    pub rows: List<'a, LeaseRow<'a>>,
+    pub next: Option<LeaseCursor<'a>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseRow<'a> {
+    pub lease: LeaseId,
+    pub ttl: Span,
+    /// Measured from the log time of the last batch.
+    pub left: Span,
+    /// 0 in a list of locks, whose reader may have no right to the other keys.
+    pub key_count: u64,
+    pub granted: Stamp<'a>,
+    pub pair: Option<Pair<'a>>,
+    /// The time of the key's last write.
+    pub written: UnixTime,
+}
+
+impl<'a> Codec<'a> for LeasePage<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self.rows.bytes());
+        self.next.encode(out);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { rows: List::new(from.bytes()?), next: Codec::decode(from)? }).filter(|it| it.rows.is_valid())
+    }
+}
+
+impl<'a> Codec<'a> for LeaseRow<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.lease.0, self.ttl.0, self.left.0, self.key_count, self.written.0]);
+        self.granted.encode(out);
+        self.pair.encode(out);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (lease, ttl, left) = (LeaseId::decode(from)?, Span::decode(from)?, Span::decode(from)?);
+        let (key_count, written) = (from.u64()?, UnixTime(from.u64()?));
+        Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(from)?, pair: Codec::decode(from)? })
+    }
+}

@@ -1,0 +1,43 @@
+//! The read that describes leases, or the keys of [locks](crate::locks).
+
+use super::Keys;
+use crate::codec::{Codec, Cursor, push_bytes};
+use alloc::vec::Vec;
+use iosdb_core::LeaseId;
+
+/// A read of one page of leases, in the order of their ids.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseQuery<'a> {
+    /// With `Some`, there is a row for each of these keys that takes part in a lock. With `None`, there is
+    /// one for each lease, with its first key.
+    pub locks: Option<Keys<'a>>,
+    pub from: LeaseCursor<'a>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LeaseCursor<'a> {
+    pub lease: LeaseId,
+    pub key: &'a [u8],
+}
+
+impl<'a> Codec<'a> for LeaseCursor<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.lease.encode(out);
+        push_bytes(out, self.key);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { lease: LeaseId::decode(from)?, key: from.bytes()? })
+    }
+}
+
+impl<'a> Codec<'a> for LeaseQuery<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.locks.encode(out);
+        self.from.encode(out);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { locks: Codec::decode(from)?, from: Codec::decode(from)? })
+    }
+}

@@ -1,0 +1,46 @@
+//! The read that plans an [undo](crate::undo).
+
+use super::Keys;
+use crate::codec::{Codec, Cursor, push_words};
+use alloc::vec::Vec;
+use iosdb_core::Revision;
+
+/// The changes to take back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Scope {
+    pub first: Revision,
+    /// Inclusive. `Revision(0)` is the current revision.
+    pub last: Revision,
+    /// Takes back only the last change of each key within the revisions, and only if it is a deletion.
+    pub deletions_only: bool,
+    /// Includes keys whose lease exists, except those of locks.
+    pub with_leases: bool,
+}
+
+impl Scope {
+    /// All changes after `revision`.
+    pub fn after(revision: Revision, with_leases: bool) -> Self {
+        Self { first: Revision(revision.0.saturating_add(1)), last: Revision(0), deletions_only: false, with_leases }
+    }
+}
+
+/// A read of one page of a plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PlanQuery<'a> {
+    pub keys: Keys<'a>,
+    pub scope: Scope,
+}
+
+impl<'a> Codec<'a> for PlanQuery<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Scope { first, last, deletions_only, with_leases } = self.scope;
+        self.keys.encode(out);
+        push_words(out, [first.0, last.0]);
+        out.extend([deletions_only, with_leases].map(u8::from));
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (keys, first, last) = (Keys::decode(from)?, Revision(from.u64()?), Revision(from.u64()?));
+        Some(Self { keys, scope: Scope { first, last, deletions_only: from.flag()?, with_leases: from.flag()? } })
+    }
+}
