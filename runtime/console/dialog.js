@@ -49,11 +49,14 @@ export function openDialog(view, draw, submit) {
   function redraw() {
     const { title, body, action, tone = "primary" } = draw();
     const cancel = button(action ? "Cancel" : "Close", () => dialog.close());
+    cancel.disabled = isBusy;
     const confirm = action && h("button.button", { class: tone, disabled: isBusy }, action);
     const parts = [h("h2", { id: "dialog-title" }, title), h("div.body", body, error && failure(error))];
     patch(dialog, h("form", { onsubmit }, parts, h("footer", cancel, confirm)));
   }
 
+  // A write cannot be cancelled, and its outcome must be seen.
+  dialog.oncancel = () => !isBusy;
   dialog.onclose = () => {
     closed.abort();
     dialog.remove();
