@@ -11,7 +11,7 @@ const GRID = [1, 0.75, 0.5, 0.25, 0];
 function axisTop(highest) {
   const step = Math.max(highest / 4, 1);
   const magnitude = 10 ** Math.floor(Math.log10(step));
-  return 4 * magnitude * [1, 1.5, 2, 2.5, 3, 4, 5, 7.5, 10].find((factor) => factor * magnitude >= step);
+  return 4 * magnitude * [1, 1.5, 2, 3, 4, 5, 6, 8, 10].find((factor) => factor * magnitude >= step);
 }
 
 /** Splits a line where values are missing. */
@@ -36,7 +36,8 @@ export function chart(points, series, format, cursor) {
   const plot = ([, read], position) => {
     const located = points.map((point) => Number.isFinite(read(point)) && [x(point), 100 - (100 * read(point)) / top]);
     const paths = segments(located).map((line) => [
-      h("path.area", { d: `M${line[0][0]},100L${line.join(" ")}V100` }),
+      // More areas on top of each other would turn grey.
+      series.length <= 2 && h("path.area", { d: `M${line[0][0]},100L${line.join(" ")}V100` }),
       h("path.line", { d: `M${line[0]}L${line.join(" ")}` }),
     ]);
     return h("g", color(position), paths);

@@ -98,7 +98,8 @@ function banner({ member, leader }) {
     const others = members.filter((it) => it.name !== member && /^https?:\/\//.test(it.clientURLs?.[0]));
     const links = others.map((it) => [" ", h("a", { href: `${it.clientURLs[0]}/ui/${location.hash}` }, it.name)]);
     const advice = links.length > 0 && [" Other members:", links];
-    return notice("bad", `${member} does not answer.`, "This is its last state, and the console keeps trying.", advice);
+    const problem = identity.error.kind === "gone" ? "does not answer" : `refuses: ${identity.error.message}`;
+    return notice("bad", `${member} ${problem}.`, "This is its last state, and the console keeps trying.", advice);
   }
   return !leader && notice("bad", `${member} has no leader.`, "Reads and writes wait until it has one again.");
 }

@@ -46,7 +46,7 @@ function picture(members) {
       h(
         "text.caption",
         { y: (radius + 16) * (y(at) < 0 ? -1 : 1) },
-        member.lag ? `lag ${count(member.lag)}` : (member.role ?? member.silence),
+        member.role === "follower" ? `lag ${count(member.lag)}` : (member.role ?? member.silence),
       ),
     );
   const links = members.map((_, i) => members.slice(0, i).map((_, j) => link(i, j)));

@@ -34,8 +34,8 @@ function summary({ restored, deleted, skipped, steps, more }, isDryRun) {
   const title = `${more ? "So far: " : ""}${parts.filter(Boolean).join(", ") || "Nothing to change"}.`;
   const list = table(steps, [
     ["Action", (it) => badge(it.action, { restore: "good", delete: "bad" }[it.action] ?? "warn"), "tight"],
-    ["Key", (it) => h("span.key", show(fromBase64(it.key).slice(0, 300)))],
-    ["Value", (it) => (it.why ? muted(it.why) : h("span.key.muted", show(fromBase64(it.value).slice(0, 60))))],
+    ["Key", (it) => h("span.client", h("span.key", show(fromBase64(it.key).slice(0, 300))), " ", muted(it.why))],
+    ["Earlier value", (it) => h("span.key.muted", show(fromBase64(it.value).slice(0, 60))), "optional"],
   ]);
   const rest = restored + deleted + skipped - steps.length;
   return [
