@@ -42,6 +42,7 @@ mod register;
 mod members;
 mod metrics;
 mod one_endpoint;
+mod openapi;
 mod overload;
 mod persistence;
 mod readme;

@@ -1,0 +1,95 @@
+//! Compares the OpenAPI file that a member serves with what that member does.
+
+use crate::fixture::{
+    Cluster, eventually,
+    http::{ask, get},
+};
+use iosdb_gateway::METHODS;
+use serde_json::{Value, json};
+
+fn resolve<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
+    item["$ref"].as_str().map_or(item, |target| api.pointer(&target[1..]).unwrap())
+}
+
+/// Stricter than JSON Schema: a field that the schema does not name is an error.
+fn fits(api: &Value, schema: &Value, value: &Value) -> bool {
+    let schema = resolve(api, schema);
+    let list = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
+    let is = |name: &str| schema["type"] == name || list("type").contains(&name.into());
+    let of_field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+    match value {
+        _ if schema == true || list("anyOf").iter().any(|choice| fits(api, choice, value)) => true,
+        Value::Null => is("null"),
+        Value::Bool(_) => is("boolean"),
+        Value::Number(number) => is("number") || is("integer") && !number.is_f64(),
+        Value::String(_) => is("string") && (list("enum").is_empty() || list("enum").contains(value)),
+        Value::Array(items) => is("array") && items.iter().all(|item| fits(api, &schema["items"], item)),
+        Value::Object(fields) => {
+            is("object")
+                && list("required").iter().all(|name| fields.contains_key(name.as_str().unwrap()))
+                && fields.iter().all(|(name, field)| fits(api, of_field(name), field))
+        }
+    }
+}
+
+#[test]
+fn a_missing_unknown_or_mistyped_field_does_not_fit() {
+    let schema = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "integer"}}});
+    let values = [json!({"a": 1}), json!({}), json!({"a": 1, "b": 1}), json!({"a": "1"})];
+    assert_eq!(values.map(|value| fits(&schema, &schema, &value)), [true, false, false, false]);
+}
+
+/// The body of a request.
+fn example<'a>(path: &str, operation: &'a Value) -> &'a str {
+    let is_stream = operation["responses"]["default"]["$ref"] == "#/components/responses/StreamError";
+    match operation["requestBody"]["content"]["text/plain"]["example"].as_str() {
+        Some(line) => line,
+        // A stream would not end, so it is only refused.
+        None if is_stream => "[",
+        None if path.starts_with("/v3/") => r#"{"key": "Qg==", "lease": 404}"#,
+        None => "",
+    }
+}
+
+#[test]
+fn every_route_is_described_and_answers_as_described() {
+    let mut cluster = Cluster::start(3, "");
+    let leader = cluster.leader();
+    let address = cluster.http_address(leader);
+    cluster.ios(&["health", "--wait"]);
+    // With a member down, the overview has all kinds of fields.
+    cluster.kill((leader + 1) % 3);
+    eventually("there is a finding", || get(address, "/overview").1.contains(r#""commands":[""#));
+    let api: Value = serde_json::from_str(&get(address, "/openapi.json").1).unwrap();
+    let paths = api["paths"].as_object().unwrap();
+
+    for method in METHODS.iter().filter(|path| !path.contains("Health") && !path.ends_with("RangeStream")) {
+        assert!(paths.values().any(|it| it["post"]["operationId"] == method[1..].replace('/', ".")), "{method}");
+    }
+    for route in get(address, "/unknown").1.split([' ', ',', '?']).filter(|word| word.starts_with('/')) {
+        assert!(paths.keys().any(|path| path.split('/').nth(1) == route.split('/').nth(1)), "{route}");
+    }
+    for (path, item) in paths {
+        let parameter = item["parameters"][0]["example"].as_str().unwrap_or_default();
+        for method in ["put", "get", "post", "delete"] {
+            let line = format!("{} {}{parameter}", method.to_uppercase(), path.split('{').next().unwrap());
+            let (status, head, body) = ask(address, &line, "", example(path, &item[method]).as_bytes());
+            let (body, responses) = (String::from_utf8(body).unwrap(), &item[method]["responses"]);
+            let context = format!("{line}: {head}\n{body}");
+            if responses.is_null() {
+                assert!([400, 405].contains(&status), "{context}");
+                continue;
+            }
+            assert!(![405, 501].contains(&status) && !body.contains("Not Found"), "{context}");
+            let error = path.starts_with("/v3/").then_some(&responses["default"]);
+            let content = &resolve(&api, responses.get(status.to_string()).or(error).expect(&context))["content"];
+            let (kind, content) = content.as_object().unwrap().iter().find(|it| head.contains(it.0)).expect(&context);
+            if kind == "application/json" {
+                // A long reply has the lengths of its chunks between its lines.
+                let skipped = usize::from(head.contains("chunked"));
+                let text: String = body.split("\r\n").skip(skipped).step_by(2).collect();
+                assert!(fits(&api, &content["schema"], &serde_json::from_str(&text).expect(&context)), "{context}");
+            }
+        }
+    }
+}
