@@ -1,6 +1,8 @@
 // Keeps the data of a view fresh. The console polls, because a watch would send it every write of a flood.
 
 const INTERVAL_MS = 2000;
+/** The time between two partial results. Drawing one after each page would take longer than the scan. */
+const PROGRESS_MS = 700;
 
 /** The result of `load`, which runs again and again. After a failure, `value` stays and `error` is set. */
 class Resource {
@@ -28,9 +30,11 @@ class Resource {
     this.stop();
     const { signal } = (this.#attempt = new AbortController());
     let pageCount = 0;
+    let drawnAt = performance.now();
     const progress = (partial) => {
       pageCount += 1;
-      if (!this.isLoading || signal.aborted) return;
+      if (!this.isLoading || signal.aborted || performance.now() < drawnAt + PROGRESS_MS) return;
+      drawnAt = performance.now();
       this.value = partial;
       this.#redraw();
     };

@@ -255,10 +255,10 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
             started.elapsed()
         });
         times.sort();
-        println!("{view}: {times:.0?}");
+        println!("{view}: {times:.2?}");
         (times[1], view)
     });
     let log = &cluster.log(0)[log_length..];
     assert!(!log.contains("slow request"), "{log}");
-    assert!(medians.iter().all(|(median, _)| *median < Duration::from_secs(1)), "{medians:.0?}");
+    assert!(medians.iter().all(|(median, _)| *median < Duration::from_secs(1)), "{medians:.2?}");
 }
