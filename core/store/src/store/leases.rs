@@ -97,11 +97,11 @@ impl Leases {
 
     /// The first key of a lease that is not before `from`.
     pub fn first_key_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Key> {
-        self.keys_from(lease, from).next()
+        self.keys_from(lease, &Key::new(from)).next()
     }
 
-    pub fn keys_from<'l>(&'l self, lease: LeaseId, from: &[u8]) -> impl Iterator<Item = &'l Key> + use<'l> {
-        self.leases.get(&lease).map(|lease| lease.keys.range(Key::new(from)..)).unwrap_or_default()
+    pub fn keys_from<'l>(&'l self, lease: LeaseId, from: &Key) -> impl Iterator<Item = &'l Key> + use<'l> {
+        self.leases.get(&lease).map(|lease| lease.keys.range::<Key, _>(from..)).unwrap_or_default()
     }
 
     /// Like [`Leases::ids_from`], with the leases that have expired and are not removed yet.

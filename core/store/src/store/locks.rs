@@ -11,9 +11,12 @@ use iosdb_core::LeaseId;
 
 impl Store {
     pub(super) fn describe_leases(&self, LeaseQuery { locks, from }: LeaseQuery<'_>, writer: &mut Writer<'_>) {
+        // A bound may be as long as a request, so it is not copied for each lease.
+        let start = Key::new(locks.map_or(b"", |keys| keys.first()));
+        let resumed = Key::new(from.key.max(start.as_slice()));
         // One visit for each selected key, and one for a lease without such a key.
         let visits = self.leases.all_ids_from(from.lease).flat_map(|lease| {
-            let first = if lease == from.lease { from.key } else { b"" }.max(locks.map_or(b"", |keys| keys.first()));
+            let first = if lease == from.lease { &resumed } else { &start };
             let mut keys = (self.leases.keys_from(lease, first).map(Key::as_slice))
                 .take_while(move |key| locks.is_none_or(|keys| keys.contains(key)));
             let first_key = keys.next();
