@@ -2,7 +2,7 @@
 
 use super::Store;
 use crate::{Keys, List, Operation, Order};
-use iosdb_core::{CallerRef, Span, Time, rights::Action};
+use iosdb_core::{CallerRef, Revision, Span, Time, rights::Action};
 
 /// Estimated time per key, with a margin for slow machines and for members that execute the batch one after another.
 const DELETION_TIME: Span = Span(8_000);
@@ -60,11 +60,27 @@ impl Store {
                     budget.keys_left = budget.keys_left.saturating_add(core::mem::take(&mut budget.large_visits));
                     Span::ZERO
                 }
-                _ => Span::ZERO,
+                other => VISIT_TIME.times(self.scan_visits(other).unwrap_or(0) as u64),
             }
             .0;
         }
         time
+    }
+
+    /// An upper bound on the visits of a read that scans changes or leases, which a store without keys may have too.
+    /// A client may send such a read as a write, and then every member executes it.
+    pub(super) fn scan_visits(&self, operation: Operation<'_>) -> Option<usize> {
+        let changes = || (self.history.end().0 - self.history.first_at(Revision(0)).0) as usize;
+        let page = |items: usize| items.min(self.work_limits.range_keys);
+        match operation {
+            Operation::Changes(_) => Some(changes().min(self.page_visits())),
+            // A plan follows the changes of each key, and passes the deletions that are compacted but still in memory.
+            Operation::PlanUndo(_) => Some(page(self.len()) + changes()),
+            Operation::DescribeLeases(_) => Some(page(self.len() + self.leases.count())),
+            Operation::Leases { .. } => Some(self.leases.count()),
+            Operation::ShowLease { lease, keys: true } => Some(self.leases.keys(lease).len()),
+            _ => None,
+        }
     }
 
     fn count(&self, keys: Keys<'_>, limit: u32, budget: &mut Budget) -> u64 {

@@ -368,15 +368,16 @@ impl Service for Store {
     }
 
     fn query_cost(&self, request: &[u8]) -> usize {
-        if let Some(Operation::Changes(_) | Operation::Backup(_)) = List::new(request).items().next() {
-            return self.page_visits();
-        }
-        if Operation::is_size_query(request) {
-            return self.size_query_cost();
-        }
         let is_short =
             |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }) | Operation::Auth(_));
-        if List::new(request).items().all(is_short) { 0 } else { self.len() }
+        if List::new(request).items().all(is_short) {
+            return 0;
+        }
+        match List::new(request).items().next() {
+            Some(Operation::Changes(_) | Operation::Backup(_)) => self.page_visits(),
+            Some(Operation::Sizes(_)) => self.size_query_cost(),
+            first => first.and_then(|operation| self.scan_visits(operation)).unwrap_or(0).max(self.len()),
+        }
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {

@@ -1,8 +1,8 @@
 //! Tests of users and rights, on a store with sessions. `NONINTERFERENCE_REQUESTS` sets the size of the random test.
 
 use crate::{
-    Compare, ExecutionError, Keys, List, Measure, Operation, OperationReply, Order, Part, Put, PutLease, Range,
-    Relation, Reply, SizeQuery, SortBy, Store, Target, Watch,
+    ChangeQuery, Compare, ExecutionError, Keys, List, Measure, Operation, OperationReply, Order, Part, Put, PutLease,
+    Range, Relation, Reply, SizeQuery, SortBy, Store, Target, Watch,
     auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Subject},
     encode_list,
     locks::LeaseQuery,
@@ -483,6 +483,25 @@ fn cost_estimate_respects_the_key_visit_limit() {
     let time = |name, count| it.store.request_time(user(name).borrowed(), &request.repeat(count));
     assert_eq!(time("root", 1000), time("root", 5));
     assert_eq!(["root", "ada"].map(|name| time(name, 1) == Span::ZERO), [false, true]);
+}
+
+#[test]
+fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
+    let mut it = Harness::new();
+    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(10) };
+    for operation in [grant, Operation::put(b"k", b""), Operation::delete(b"k")].repeat(100) {
+        assert!(it.may("root", operation));
+    }
+    for scan in [
+        Operation::Changes(ChangeQuery::new(Keys::ALL)),
+        Operation::PlanUndo(PlanQuery { keys: Keys::ALL, scope: Scope::after(Revision(1), false) }),
+        Operation::DescribeLeases(LeaseQuery { locks: Some(Keys::ALL), from: Default::default() }),
+        Operation::Leases { from: LeaseId::NONE },
+    ] {
+        let request = encode_list(&[scan]);
+        assert!(it.store.query_cost(&request) >= 100, "{scan:?} as a read");
+        assert!(it.store.request_time(user("root").borrowed(), &request) > Span::ZERO, "{scan:?} as a write");
+    }
 }
 
 #[test]
