@@ -14,6 +14,7 @@ const KEY_BYTES_PER_VISIT: usize = 32;
 /// A page that is being filled.
 struct Tally<'s> {
     query: SizeQuery<'s>,
+    search: Search,
     rows: Vec<SizeRow<'s>>,
     rows_max: usize,
     index_by_name: BTreeMap<&'s [u8], usize>,
@@ -31,6 +32,7 @@ impl Store {
     pub(super) fn read_sizes(&self, query: SizeQuery<'_>, writer: &mut Writer<'_>) {
         let mut tally = Tally {
             query,
+            search: Search::new(if let Measure::Matches(text) = query.measure { text } else { b"" }),
             rows: Vec::new(),
             rows_max: (query.limit as usize).min(self.work_limits.range_keys).max(1),
             index_by_name: BTreeMap::new(),
@@ -103,7 +105,7 @@ impl<'s> Tally<'s> {
                 Some((levels.take(depth.into()).last().unwrap_or(prefix), true))
             }
             Measure::Children => Some(levels.next().map_or((key, false), |child| (child, true))),
-            Measure::Matches(text) => contains(key, text).then_some((key, false)),
+            Measure::Matches(_) => self.search.is_in(key).then_some((key, false)),
         }
     }
 
@@ -123,19 +125,56 @@ impl<'s> Tally<'s> {
     }
 }
 
-/// Whether `key` contains `text`, in either case. A rolling hash rules out most positions, so that keys which almost
-/// match everywhere take no longer than others.
-fn contains(key: &[u8], text: &[u8]) -> bool {
-    const BASE: u64 = 0x9e37_79b9_7f4a_7c15;
-    let digit = |byte: &u8| u64::from(byte.to_ascii_lowercase());
-    let append = |hash: u64, byte: &u8| hash.wrapping_mul(BASE).wrapping_add(digit(byte));
-    let Some(first) = key.get(..text.len()) else { return false };
-    let (wanted, mut hash) = (text.iter().fold(0, append), first.iter().fold(0, append));
-    let (power, mut rest) = (BASE.wrapping_pow(text.len() as u32), key);
-    while hash != wanted || !rest[..text.len()].eq_ignore_ascii_case(text) {
-        let Some(next) = rest.get(text.len()) else { return false };
-        hash = append(hash, next).wrapping_sub(digit(&rest[0]).wrapping_mul(power));
-        rest = &rest[1..];
+/// A search in either case, by Knuth, Morris and Pratt. A user chooses both text and keys, so it must take linear time
+/// for all of them.
+struct Search {
+    text: Vec<u8>,
+    /// For each prefix of the text, by its last index: the length of the longest shorter prefix that it ends with.
+    borders: Vec<usize>,
+}
+
+impl Search {
+    fn new(text: &[u8]) -> Self {
+        let (mut search, mut matched) = (Self { text: text.to_ascii_lowercase(), borders: Vec::from([0]) }, 0);
+        for byte in text.iter().skip(1) {
+            matched = search.advance(matched, *byte);
+            search.borders.push(matched);
+        }
+        search
     }
-    true
+
+    /// The length of a partial match after one more byte.
+    fn advance(&self, mut matched: usize, byte: u8) -> usize {
+        let byte = byte.to_ascii_lowercase();
+        while matched > 0 && self.text[matched] != byte {
+            matched = self.borders[matched - 1];
+        }
+        matched + usize::from(self.text[matched] == byte)
+    }
+
+    fn is_in(&self, key: &[u8]) -> bool {
+        let (mut matched, mut bytes) = (0, key.iter());
+        while matched < self.text.len() {
+            let Some(byte) = bytes.next() else { return false };
+            matched = self.advance(matched, *byte);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::format;
+
+    #[test]
+    fn a_search_finds_what_the_standard_library_finds() {
+        let word = |number: u32| format!("{number:b}")[1..].replace('0', "a").replace('1', "B");
+        for key in (1..512).map(word) {
+            for text in (1..64).map(word) {
+                let is_found = Search::new(text.to_uppercase().as_bytes()).is_in(key.as_bytes());
+                assert_eq!(is_found, key.contains(&text), "{text} in {key}");
+            }
+        }
+    }
 }
