@@ -18,6 +18,9 @@ use std::{
     sync::OnceLock,
 };
 
+/// A longer cell does not widen its column. Otherwise one long key would add its length to every row.
+const PADDED_CHARS_MAX: usize = 256;
+
 static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 static STDERR_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 
@@ -125,7 +128,9 @@ pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
 /// that a table can be printed in several parts.
 pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
     for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
-        widths[column] = widths[column].max(cell.chars().count());
+        if let width @ ..=PADDED_CHARS_MAX = cell.chars().count() {
+            widths[column] = widths[column].max(width);
+        }
     }
     let mut lines = String::new();
     for row in rows {
@@ -148,6 +153,13 @@ mod tests {
         let shown = escaped(value.to_string().as_bytes(), &[]);
         assert_eq!(shown, r#""\u001b\u007f\u009b\u202e""#);
         assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
+
+    #[test]
+    fn a_long_cell_pads_no_other_row() {
+        let key = "k".repeat(70_000);
+        let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
+        assert_eq!(columns(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
     }
 
     #[test]
