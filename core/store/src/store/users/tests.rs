@@ -5,12 +5,13 @@ use crate::{
     Range, Relation, Reply, SizeQuery, SortBy, Store, Target, Watch,
     auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Subject},
     encode_list,
-    locks::LeaseQuery,
+    locks::{LeaseCursor, LeaseQuery},
+    stream::BackupRequest,
     undo::{PlanQuery, Scope},
 };
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
-    Caller, Index, LeaseId, Revision, Span, Time, USERS_LEVEL,
+    Caller, Index, LeaseId, Revision, Span, Time, USERS_LEVEL, UnixTime,
     backup::RestoredLeases,
     rights::{Action, Denial, Right, UserLimits},
     service::{Access, ApplyContext, Captured, Service},
@@ -170,6 +171,11 @@ fn built_in_roles_give_their_right_and_no_keys() {
         let mut rights = vec![User, Monitor, Backup, Operate, Root];
         rights.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
         assert_eq!(rights, expected);
+        let report = BackupRequest::Report { time: UnixTime(1), warn_after: Span::ZERO };
+        for request in [BackupRequest::Follow, BackupRequest::Read { position: 0, time: UnixTime(u64::MAX) }, report] {
+            let verdicts = ["ada", "bob"].map(|name| it.may(name, Operation::Backup(request)));
+            assert_eq!(verdicts, [role == "ios:backup", false]);
+        }
         assert!(!it.may("ada", Operation::get(b"a")) && !it.may("ada", Operation::Auth(AuthRequest::Disable)));
         assert_eq!(it.manage(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
     }
@@ -198,6 +204,22 @@ fn a_lease_belongs_to_its_user() {
     assert_eq!(verdicts(&it, "bob"), [true; 3], "a lease without an owner goes by its keys");
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
     assert_eq!(verdicts(&it, "bob"), [false; 3]);
+}
+
+#[test]
+fn no_cursor_takes_a_list_of_locks_beyond_its_keys() {
+    let mut it = Harness::new();
+    it.permit("ada", b"b", b"c", Allow::Read);
+    assert!(it.may("root", GRANT));
+    for key in [b"a/7", b"b/7", b"c/7"] {
+        assert!(it.may("root", Operation::put_with_lease(key, b"", LEASE)));
+    }
+    for (lease, key, count) in [(LEASE, b"a", 1), (LEASE, b"c", 0), (LeaseId(1), b"c", 1)] {
+        let query = LeaseQuery { locks: Some(Keys::Between(b"b", b"c")), from: LeaseCursor { lease, key } };
+        let reply = it.send(&user("ada"), &encode_list(&[Operation::DescribeLeases(query)])).unwrap();
+        let Ok(OperationReply::LeasePage(page)) = Reply::only_outcome(&reply) else { panic!("{reply:?}") };
+        assert_eq!(Vec::from_iter(page.rows.items().map(|row| row.pair.unwrap().key)), vec![b"b/7"; count]);
+    }
 }
 
 #[test]
@@ -295,10 +317,18 @@ impl Random {
         let sizes =
             SizeQuery { prefix: self.pick(usual), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
         let keys = self.keys(usual);
+        let changes = ChangeQuery {
+            newest_first: self.flip(),
+            cursor: self.pick(&[None, None, Some(1), Some(6), Some(u64::MAX)]),
+            limit: self.pick(&[0, 1, u32::MAX]),
+            ..ChangeQuery::new(keys)
+        };
+        let from = LeaseCursor { lease, key: self.pick(&KEYS) };
         let alone = self.pick(&[
+            Operation::Changes(changes),
             Operation::Sizes(sizes),
             Operation::PlanUndo(PlanQuery { keys, scope: Scope::after(Revision(3), true) }),
-            Operation::DescribeLeases(LeaseQuery { locks: Some(keys), from: Default::default() }),
+            Operation::DescribeLeases(LeaseQuery { locks: Some(keys), from }),
             Operation::DescribeLeases(LeaseQuery { locks: None, from: Default::default() }),
             Operation::Grant { lease, ttl: Span::secs(100) },
             Operation::Refresh { leases: List::new(&ids) },
@@ -322,6 +352,11 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
         OperationReply::Written { previous } => previous.is_some_and(|pair| !may_read(pair.key)),
         OperationReply::Branch { outcomes, .. } => shows_too_much(outcomes, may_read),
         OperationReply::Sizes(page) => page.rows.items().chain(page.largest.items()).any(|row| !may_read(row.name)),
+        OperationReply::Changes(page) => page.changes.items().any(|change| !may_read(change.event.pair.key)),
+        OperationReply::UndoPlan(page) => {
+            page.steps.items().map(|it| it.key).chain(page.next).any(|key| !may_read(key))
+        }
+        OperationReply::LeasePage(page) => page.rows.items().filter_map(|row| row.pair).any(|pair| !may_read(pair.key)),
         OperationReply::Lease { keys, .. } => keys.items().any(|key| !may_read(key)),
         _ => false,
     })
