@@ -20,7 +20,7 @@ use bytes::Bytes;
 use iosdb_client::driver::find_cluster;
 use iosdb_core::{ClusterId, Span, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
-use iosdb_store::archive::{BackupRequest, Catalog, Done, FollowOptions, Follower, Object, Task};
+use iosdb_store::archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task};
 use std::{
     sync::mpsc::{self, Sender},
     thread,
@@ -72,6 +72,9 @@ pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit
         if let Ok((task, done)) = finished.recv_timeout(options.read_every.into())
             && let Err(error) = follower.finish(clock.now(), &task, done)
         {
+            if let FollowError::Diverged(_) = error {
+                return Err(CommandError::new(Exit::Usage, format!("{}: {error}", worker.folder)));
+            }
             notice(format_args!("warning: {error}"));
         }
     }

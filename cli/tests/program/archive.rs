@@ -1,12 +1,12 @@
 //! `ios backup --follow` into a directory, and the commands that read the archive. `cli/compat/archive.rs` has S3.
 
 use crate::fixture::{
-    Cluster,
+    Cluster, Process,
     archive::{Archive, moment},
     eventually,
 };
 use iosdb_store::archive::Object;
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 const QUICKLY: &str = "--flush-every 50ms";
 
@@ -111,4 +111,25 @@ fn pruning_deletes_old_objects_and_no_other_file() {
     drop(follower);
     assert!(notes.exists());
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
+}
+
+#[test]
+fn a_cluster_on_an_old_copy_of_its_data_does_not_spoil_the_archive() {
+    let (mut cluster, archive) = start("");
+    drop(archive.follow(&cluster, QUICKLY));
+    let (data, copy) = (cluster.data(0), cluster.root.path().join("copy"));
+    cluster.kill(0);
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    cluster.start_member(0);
+    archive.expect(&cluster, "put conf/a lost", 0, "OK");
+    drop(archive.follow(&cluster, QUICKLY));
+    cluster.kill(0);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).unwrap();
+    cluster.start_member(0);
+    for line in ["put conf/b 1", "put conf/c 1"] {
+        archive.expect(&cluster, line, 0, "OK");
+    }
+    let mut follower = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --every 1ms"));
+    assert_eq!(follower.end().0, Some(2));
+    assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
 }

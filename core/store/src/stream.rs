@@ -24,8 +24,10 @@ use iosdb_core::{LeaseId, Revision, Span, UnixTime};
 pub enum BackupRequest {
     /// Makes the store keep its stream from now on. The reply is an empty [`Page`] at the end of the stream.
     Follow,
-    /// Reads the [`Page`] that begins at this position.
-    Read { position: u64 },
+    /// Reads the [`Page`] that begins at the [`Point`] with this position and time. Fails with
+    /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached the position by that time. Then
+    /// the point belongs to changes that the cluster has lost.
+    Read { position: u64, time: UnixTime },
     /// Says that the state of `time` is stored; a time in the future means now. Members warn once it is older than
     /// `warn_after`, unless that is zero.
     Report { time: UnixTime, warn_after: Span },
@@ -35,7 +37,7 @@ impl Codec<'_> for BackupRequest {
     fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Self::Follow => out.push(0),
-            Self::Read { position } => push_numbers(out, 1, [position]),
+            Self::Read { position, time } => push_numbers(out, 1, [position, time.0]),
             Self::Report { time, warn_after } => push_numbers(out, 2, [time.0, warn_after.0]),
         }
     }
@@ -43,7 +45,7 @@ impl Codec<'_> for BackupRequest {
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
         match from.u8()? {
             0 => Some(Self::Follow),
-            1 => Some(Self::Read { position: from.u64()? }),
+            1 => Some(Self::Read { position: from.u64()?, time: UnixTime(from.u64()?) }),
             2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Span(from.u64()?) }),
             _ => None,
         }

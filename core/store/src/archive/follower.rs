@@ -63,11 +63,13 @@ pub struct Done {
     pub base: Option<Point>,
 }
 
-/// Something to tell the operator. The follower goes on.
+/// Something to tell the operator. The follower goes on, except after [`FollowError::Diverged`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FollowError {
     /// The cluster no longer has the changes after this point.
     Outrun(Point),
+    /// The cluster has lost changes before this point, and gives their positions to other changes.
+    Diverged(Point),
     Refused(ExecutionError),
     InvalidReply,
 }
@@ -79,6 +81,11 @@ impl fmt::Display for FollowError {
                 f,
                 "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
                  base"
+            ),
+            Self::Diverged(Point { time, revision, .. }) => write!(
+                f,
+                "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
+                 by a start from an old copy of its data. Keep this archive, and follow into a new path"
             ),
             Self::Refused(error) => write!(f, "the cluster refuses to be followed: {error}"),
             Self::InvalidReply => f.write_str("the reply of the cluster does not continue the archive"),
@@ -112,6 +119,8 @@ pub struct Follower {
     queue: VecDeque<(Period, Bytes)>,
     /// New segments are useless until there is a base at this position or later.
     needs_base_from: Option<u64>,
+    /// Bases wait for a successful read, so that a cluster which has diverged adds none to the archive.
+    may_have_diverged: bool,
     next_periodic_base: Time,
     base_retry_delay: Span,
 }
@@ -131,6 +140,7 @@ impl Follower {
             sealed: (now, false),
             queue: VecDeque::new(),
             needs_base_from: last.map(|last| last.position).filter(is_behind_gap),
+            may_have_diverged: last.is_some(),
             next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
             base_retry_delay: options.retry_after,
             catalog,
@@ -146,9 +156,10 @@ impl Follower {
         let mut tasks = Vec::new();
         if let Some(open) = self.open {
             if self.queue.len() < self.options.queued_segments && begin(&mut self.timers.read) {
-                tasks.push(Task::Read(BackupRequest::Read { position: open.end.position }));
+                tasks.push(Task::Read(BackupRequest::Read { position: open.end.position, time: open.end.time }));
             }
-            if (self.needs_base_from.is_some() || now >= self.next_periodic_base) && begin(&mut self.timers.base) {
+            let is_base_due = self.needs_base_from.is_some() || now >= self.next_periodic_base;
+            if is_base_due && !self.may_have_diverged && begin(&mut self.timers.base) {
                 tasks.push(Task::TakeBase);
             }
         }
@@ -203,6 +214,7 @@ impl Follower {
 
     fn on_read(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
         self.timers.read = now + self.options.retry_after;
+        self.may_have_diverged = true;
         let (Some(reply), Some(open)) = (reply, &mut self.open) else { return Ok(()) };
         let end = open.end;
         match page_in(reply) {
@@ -211,6 +223,7 @@ impl Follower {
                     page.encode(&mut self.pages);
                 }
                 open.end = end.max(page.end);
+                self.may_have_diverged = false;
                 self.timers.read = if page.more { now } else { now + self.options.read_every };
                 Ok(())
             }
@@ -219,8 +232,10 @@ impl Follower {
                 let later_base = self.catalog.bases.last().filter(|base| base.position > end.position);
                 self.open = later_base.map(|base| Period { start: *base, end: *base });
                 self.timers.read = now;
+                self.may_have_diverged = false;
                 Err(FollowError::Outrun(end))
             }
+            Err(FollowError::Refused(ExecutionError::TimeTooOld(_))) => Err(FollowError::Diverged(end)),
             other => other.and(Err(FollowError::InvalidReply)),
         }
     }

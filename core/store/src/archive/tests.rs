@@ -60,6 +60,35 @@ fn a_cluster_with_older_members_is_not_followed() {
     assert!(Store::default().check(Access::Write, &encode_list(&[Operation::Backup(BackupRequest::Follow)])).is_err());
 }
 
+#[test]
+fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    // The archive has two changes by the time 2000. Returns the result of a read, and whether a base is taken.
+    let resume = |time, changes: &[Operation<'_>]| {
+        let (mut store, mut reply) = (Store::default(), Vec::new());
+        store.set_time_of_day(UnixTime(time));
+        for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
+            store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
+        }
+        let mut follower = Follower::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
+        let mut tasks = follower.poll(Time::ZERO);
+        let Task::Read(read) = tasks[0] else { panic!("not a read") };
+        store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
+        let result = follower.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), base: None }));
+        tasks.extend(follower.poll(Time::ZERO));
+        (result, tasks.contains(&Task::TakeBase))
+    };
+    let put = Operation::put_with_lease(b"key", b"value", LeaseId::NONE);
+    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(1) };
+    let diverged = (Err(FollowError::Diverged(point(2))), false);
+    for changes in [&[put, put][..], &[put, grant], &[grant, put, grant]] {
+        assert_eq!(resume(2000, changes), (Ok(()), true));
+        assert_eq!(resume(2001, changes), diverged);
+    }
+    assert_eq!(resume(2001, &[put]), diverged);
+    assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Refused(_))), "this member only lags");
+}
+
 /// A followed store, and a page with each kind of change that comes after it.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let (mut store, lease) = (Store::default(), LeaseId(5));
@@ -78,7 +107,8 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
         store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     }
     let (mut reply, mut bytes) = (Vec::new(), Vec::new());
-    store.query(&encode_list(&[Operation::Backup(BackupRequest::Read { position: 0 })]), &mut reply);
+    let read = BackupRequest::Read { position: 0, time: UnixTime(1000) };
+    store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("refused") };
     let OperationReply::Stream(page) = outcomes[0] else { panic!("not a page") };
     page.encode(&mut bytes);

@@ -76,7 +76,7 @@ impl Store {
                 writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())
             }
-            Operation::Backup(BackupRequest::Read { position }) => self.read_stream(position, writer),
+            Operation::Backup(BackupRequest::Read { position, time }) => self.read_stream(position, time, writer),
             Operation::Auth(request) => {
                 writer.auth(self.users.query(request, self.log_time));
                 Ok(())

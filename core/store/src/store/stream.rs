@@ -177,8 +177,31 @@ impl Store {
         Ok(())
     }
 
+    /// The stream reaches `position` no earlier than this time. `None` if the change before it is no longer in memory.
+    fn earliest_time_at(&self, position: u64) -> Option<UnixTime> {
+        let Stream { state, rows, .. } = &self.stream;
+        if state.first.is_none() || position > self.stream_end().position {
+            return Some(self.stamps.now);
+        }
+        let previous = position.checked_sub(1)?;
+        let rows_before = match rows.range(previous..).next() {
+            Some((at, row)) if *at == previous => return Some(row.time),
+            later => later.map_or(state.next_row, |(_, row)| row.number),
+        };
+        let mut changes = self.history.range(Position(previous.checked_sub(rows_before)?)..self.history.end());
+        changes.next().map(|(_, change)| change.stamp.time())
+    }
+
     /// Compacted changes are served while they are in memory, so a compaction does not outrun a follower that keeps up.
-    pub(super) fn read_stream(&self, first: u64, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    pub(super) fn read_stream(
+        &self,
+        first: u64,
+        time: UnixTime,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
+        if let Some(earliest) = self.earliest_time_at(first).filter(|earliest| time < *earliest) {
+            return Err(ExecutionError::TimeTooOld(earliest));
+        }
         let (state, compacted) = (&self.stream.state, || ExecutionError::Compacted(self.history.compacted()));
         let (mut end, mut rows) = (self.stream_end(), self.stream.rows.range(first..).peekable());
         let oldest =

@@ -295,7 +295,8 @@ impl<'a> Run<'a> {
     fn finish(&mut self, task: &Task, done: Option<Done>) -> AuditResult {
         let result = self.follower.finish(self.drill.cluster.now, task, done);
         self.was_outrun |= matches!(result, Err(FollowError::Outrun(_)));
-        audit::require(result != Err(FollowError::InvalidReply), "a page does not continue the stream")
+        let is_broken = matches!(result, Err(FollowError::InvalidReply | FollowError::Diverged(_)));
+        audit::require(!is_broken, "a page does not continue the stream")
     }
 
     // ---- Checks.
