@@ -10,6 +10,7 @@ use super::{
 use crate::{
     exit::{CommandError, Exit},
     moment::{self, Moment},
+    output::notice,
 };
 use iosdb_core::{Configuration, ConfigurationDraft, service::Service};
 use iosdb_store::{
@@ -71,11 +72,12 @@ impl Archive {
 
     /// The state of a moment, or the newest one.
     pub fn state_at(&self, at: Option<Moment>) -> Result<Backup, CommandError> {
-        let has_newer_backup = |catalog: &Catalog| {
-            let end = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
-            self.backups.last().is_some_and(|name| Path::new(name) > &*dated_path(Path::new(FOLDER_SERIES), &utc(end)))
-        };
-        if let Some(catalog) = self.catalog.as_ref().filter(|catalog| at.is_some() || !has_newer_backup(catalog)) {
+        if let Some(catalog) = &self.catalog {
+            if at.is_none()
+                && let Some(backup) = self.backup_after(catalog)?
+            {
+                return Ok(backup);
+            }
             let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
             // A change whose time lies in the future may have been made at any time, even long before this moment.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
@@ -96,6 +98,21 @@ impl Archive {
             return Err(input::invalid(&file, &why));
         }
         Ok(backup)
+    }
+
+    /// The last plain backup, if it is newer than all of the archive. Its date does not prove that: it may come from a
+    /// member that lags, or from a wrong clock.
+    fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, CommandError> {
+        let time = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
+        let date = dated_path(Path::new(FOLDER_SERIES), &utc(time));
+        let Some(name) = self.backups.last().filter(|name| Path::new(name) > &*date) else { return Ok(None) };
+        let backup = self.read_backup(&self.location.join(name))?;
+        let last = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
+        if last.is_some_and(|last| backup.head.revision < last.revision) {
+            notice(format_args!("{name} is not used: the archive goes beyond its revision {}", backup.head.revision));
+            return Ok(None);
+        }
+        Ok(Some(backup))
     }
 
     fn uncovered(&self, at: Option<Moment>, why: Uncovered) -> CommandError {

@@ -133,3 +133,17 @@ fn a_cluster_on_an_old_copy_of_its_data_does_not_spoil_the_archive() {
     assert_eq!(follower.end().0, Some(2));
     assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
 }
+
+#[test]
+fn a_backup_with_a_later_date_is_used_only_if_its_state_is_no_older() {
+    let (cluster, archive) = start("");
+    let (follower, backup) = (archive.follow(&cluster, QUICKLY), "backup TARGET/ios-21000101T000000Z.backup");
+    archive.expect(&cluster, backup, 0, "revision 2");
+    cluster.ios(&["put", "conf/a", "second"]);
+    archive.catch_up(&cluster);
+    drop(follower);
+    archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
+    cluster.ios(&["put", "conf/a", "third"]);
+    archive.expect(&cluster, backup, 0, "revision 4");
+    archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
+}
