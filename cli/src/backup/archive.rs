@@ -22,6 +22,8 @@ use std::{io::Read, path::Path};
 
 /// More than a follower writes. It bounds the memory that a damaged segment takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
+/// A replay keeps the newest changes up to this size. An hour of a busy prefix may not fit into the memory.
+const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
 /// The catalog of the objects with these names; `None` if there are none.
 pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, CommandError> {
@@ -56,7 +58,8 @@ impl Archive {
             let why = format!("{location} holds no archive, and no file ios-DATE.backup. Name the file of a backup");
             return Err(CommandError::new(Exit::Usage, why));
         }
-        let configuration = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
+        let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
+        let configuration = Configuration::new(draft).expect("the defaults are valid");
         Ok(Self { location, catalog, backups, configuration, identities })
     }
 
@@ -128,6 +131,10 @@ impl Archive {
     pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, CommandError> {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;
+        if history_of.is_some() {
+            // The base has brought the `history_bytes` of its own cluster.
+            backup.state.service_mut().configure(&self.configuration);
+        }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);
         let replay = replay.filter(|_| backup.head.cluster == plan.cluster);
         let mut replay = replay.ok_or_else(|| input::invalid(&file, "holds another state than its name says"))?;

@@ -19,7 +19,7 @@ use crate::{
 use iosdb_core::{Revision, service::Service};
 use iosdb_store::{
     ChangeQuery, StampedEvent,
-    archive::{Catalog, Period, Until},
+    archive::{Catalog, Period, Point, Until},
 };
 use std::os::unix::ffi::OsStrExt;
 
@@ -117,20 +117,38 @@ impl Search<'_> {
             && self.needs(Period { start, end })
         {
             let until = if self.until.reaches(end) { Until::Revision(end.revision) } else { self.until };
-            let backup = self.archive.replay(&self.catalog.plan_from(start, until), Some(self.query.keys))?;
-            stride = if backup.state.service().history_size() < SMALL_HISTORY_BYTES { stride * 2 } else { 1 };
-            // The first base also knows the last write of a key before it.
-            let first = if self.catalog.bases.first() == Some(&start) { Revision(0) } else { start.revision.next() };
+            stride = if self.print_from(start, until)? < SMALL_HISTORY_BYTES { stride * 2 } else { 1 };
+            end = start;
+        }
+        Ok(())
+    }
+
+    /// Prints the changes after `base`, and returns their size. A replay keeps only the newest ones, so it is repeated
+    /// for the others.
+    fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
+        let (after, mut bytes, mut needs_older) = (self.after, 0, true);
+        while needs_older && self.query.limit > 0 {
+            let backup = self.archive.replay(&self.catalog.plan_from(base, until), Some(self.query.keys))?;
+            let oldest = backup.state.service().oldest();
+            bytes += backup.state.service().history_size();
+            needs_older = oldest > base.revision;
+            let first = match needs_older {
+                true => oldest,
+                // The first base also knows the last write of a key before it.
+                false if self.catalog.bases.first() == Some(&base) => Revision(0),
+                false => base.revision.next(),
+            };
             history::read_pages(&mut connect(self.global, backup)?, ChangeQuery { first, ..self.query }, |changes| {
                 let is_new = |it: &StampedEvent<'_>| {
                     !after.is_some_and(|after| after.includes(it.stamp.time, it.event.revision))
                 };
-                let changes = &changes[..changes.partition_point(is_new)];
-                self.query.limit -= changes.len() as u32;
-                self.printer.print(changes)
+                let (new, old) = changes.split_at(changes.partition_point(is_new));
+                needs_older &= old.is_empty();
+                self.query.limit -= new.len() as u32;
+                self.printer.print(new)
             })?;
-            end = start;
+            until = Until::Revision(Revision(oldest.0.saturating_sub(1)));
         }
-        Ok(())
+        Ok(bytes)
     }
 }

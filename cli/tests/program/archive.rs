@@ -147,3 +147,18 @@ fn a_backup_with_a_later_date_is_used_only_if_its_state_is_no_older() {
     archive.expect(&cluster, backup, 0, "revision 4");
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
 }
+
+#[test]
+fn a_history_that_needs_several_replays_has_each_change_once() {
+    let (cluster, archive) = start("");
+    let follower = archive.follow(&cluster, QUICKLY);
+    fs::write(cluster.root.path().join("value"), vec![b'v'; 1_500_000]).unwrap();
+    for _ in 0..96 {
+        archive.expect(&cluster, "put conf/a --file value", 0, "OK");
+    }
+    archive.catch_up(&cluster);
+    drop(follower);
+    let text = archive.expect(&cluster, "history conf/a --archive TARGET", 0, "(1500000 bytes)");
+    let revisions: Vec<u64> = text.lines().filter_map(|row| row.split(' ').next()?.parse().ok()).collect();
+    assert_eq!(revisions, Vec::from_iter((2..=98).rev()));
+}

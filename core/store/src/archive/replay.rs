@@ -23,8 +23,8 @@ pub struct Replay<'a> {
 impl<'a> Replay<'a> {
     /// Returns `None` unless `store` was just read from the base of the plan.
     ///
-    /// With `history_of`, the store keeps the history of these keys, and ignores changes of all others. Otherwise it
-    /// keeps no history, so its memory does not grow with the length of the replay.
+    /// With `history_of`, the store keeps the history of these keys up to its `history_bytes`, and ignores changes of
+    /// all others. Otherwise it keeps no history.
     pub fn begin(store: &'a mut Store, plan: &Plan, history_of: Option<Keys<'a>>) -> Option<Self> {
         let is_base = store.begin_replay(plan.base).is_some();
         is_base.then_some(Self {

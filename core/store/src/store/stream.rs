@@ -301,7 +301,8 @@ impl Store {
             StreamChange::RaiseRevision => {}
         }
         self.revision = revision;
-        let configured = core::mem::replace(&mut self.history_bytes, if keeps_history { u64::MAX } else { 0 });
+        let configured = self.history_bytes;
+        self.history_bytes = if keeps_history { configured } else { 0 };
         self.end_changes(start, revision);
         self.history_bytes = configured;
         Some(())
