@@ -92,6 +92,9 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
         }
         search.print(period)?;
     }
+    if let Some(end) = catalog.end().filter(|end| until.reaches(*end)) {
+        notice(format_args!("the archive ends at {}, with revision {}", end.time, end.revision));
+    }
     if search.query.limit == 0 {
         notice("older changes may follow; raise --limit to see them");
     } else if let Some(first) = catalog.bases.first().filter(|first| !after.is_some_and(|it| it.reaches(**first))) {

@@ -57,6 +57,7 @@ fn compacted_values_come_back_from_the_archive() {
     archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, "third");
     archive.expect(&cluster, "get conf/a --at 1d --archive TARGET", 4, "it begins at");
     archive.expect(&cluster, "get conf/a --at 0s --archive TARGET", 4, "it ends at");
+    archive.expect(&cluster, "history conf/a --from 0s --archive TARGET", 3, "the archive ends at");
     archive.expect(&cluster, &format!("export --at {before} --archive TARGET"), 0, &export);
     assert_eq!(history(&cluster, &archive, "conf/a"), "third second first");
     assert_eq!(history(&cluster, &archive, &format!("--prefix conf/ --from {before}")), "new third");
