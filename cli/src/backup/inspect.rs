@@ -6,11 +6,13 @@ use crate::{
     options::{Format, Global},
     output::{data, line},
 };
+use iosdb_core::ClusterId;
 use iosdb_store::{
-    archive::{Catalog, Object, Period, Point, Replay, Until},
+    archive::{Catalog, Object, Period, Plan, Point, Replay, Until},
     files::backup::Head,
 };
 use serde_json::json;
+use std::collections::BTreeSet;
 
 pub fn run(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
     if archive.location.is_folder() { inspect_folder(global, archive) } else { inspect_file(global, archive) }
@@ -57,22 +59,39 @@ impl Damage {
     }
 }
 
-/// The catalog of the undamaged objects.
+fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), CommandError> {
+    match object {
+        Object::Base(base) => {
+            let plan = Plan { cluster, base, segments: Vec::new(), until: Until::Revision(base.revision) };
+            archive.replay(&plan, None).map(drop)
+        }
+        Object::Segment(segment) => {
+            let file = archive.location.join(&object.name(cluster));
+            Replay::verify(cluster, segment, &archive.read_segment(&file)?).map(drop).map_err(|_| input::damaged(&file))
+        }
+    }
+}
+
+/// The catalog of the undamaged objects. It leaves out those that a follower prunes meanwhile.
 fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, CommandError> {
-    let mut intact = Catalog::new(catalog.cluster, []);
-    for &base in &catalog.bases {
-        // `intact` has no segments yet, so the plan reads only the base.
-        let result = archive.replay(&intact.plan_from(base, Until::Revision(base.revision)), None);
-        intact.bases.extend(damage.check(result)?.map(|_| base));
+    let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
+    let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
+    let mut intact = Vec::new();
+    while let Some(object) = unread.pop_first() {
+        match damage.check(verify(archive, catalog.cluster, object)) {
+            Ok(verified) => intact.extend(verified.map(|()| object)),
+            Err(error) => {
+                let names = archive.location.list()?;
+                let left: BTreeSet<_> = names.iter().filter_map(|name| Some(Object::parse(name)?.1)).collect();
+                if left.contains(&object) {
+                    return Err(error);
+                }
+                unread.retain(|object| left.contains(object));
+                intact.retain(|object| left.contains(object));
+            }
+        }
     }
-    for &segment in &catalog.segments {
-        let file = archive.location.join(&Object::Segment(segment).name(catalog.cluster));
-        let verify = |content: Vec<u8>| {
-            Replay::verify(catalog.cluster, segment, &content).map(|_| segment).map_err(|_| input::damaged(&file))
-        };
-        intact.segments.extend(damage.check(archive.read_segment(&file).and_then(verify))?);
-    }
-    Ok(intact)
+    Ok(Catalog::new(catalog.cluster, intact))
 }
 
 fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
@@ -114,4 +133,26 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
     report["damage"] = damage.0.into();
     line(if global.output == Some(Format::Json) { report.to_string() } else { format!("{text}state     {state}") })?;
     Ok(exit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::arguments::Identity;
+    use iosdb_core::{Revision, UnixTime};
+    use std::fs;
+
+    #[test]
+    fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_damage() {
+        let (root, mut damage) = (tempfile::tempdir().unwrap(), Damage::default());
+        let [pruned, damaged] = [1, 2].map(|position| {
+            let name = Object::Base(Point { position, time: UnixTime(1), revision: Revision(1) }).name(ClusterId(7));
+            fs::write(root.path().join(&name), b"").unwrap();
+            name
+        });
+        let archive = Archive::open(root.path(), &Identity::default()).unwrap();
+        fs::remove_file(root.path().join(pruned)).unwrap();
+        intact_objects(&archive, archive.catalog.as_ref().unwrap(), &mut damage).unwrap();
+        assert!(matches!(&damage.0[..], [message] if message.contains(&damaged)), "{:?}", damage.0);
+    }
 }
