@@ -11,6 +11,7 @@ use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},
     login::is_denial,
+    moment::Moment,
     options::Global,
     output::notice,
 };
@@ -66,7 +67,7 @@ pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) 
 fn revert_from(
     connection: &mut Connection,
     global: &Global,
-    Revert { prefix, all, options, .. }: &Revert,
+    Revert { prefix, all, to, options, .. }: &Revert,
     source: Option<&mut Connection>,
     at: Revision,
 ) -> Result<Exit, CommandError> {
@@ -79,6 +80,10 @@ fn revert_from(
         Some(source) => read_source(connection, source, Merge::new(keys, at, options.with_leases))?,
         None => read_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
     };
+    if let Moment::Time(time) = to {
+        // An age would mean a later moment in a second run, perhaps one after the mistake.
+        notice(format_args!("to repeat or continue this revert, use --to {time}"));
+    }
     confirm_and_apply(connection, global, options, plan)
 }
 

@@ -47,6 +47,7 @@ fn nothing_is_written_without_consent_and_errors_say_what_helps() {
         ("get a --show-revision", 2, "only to commands that change keys"),
         ("undo 3 --key a --yes", 0, "1 restored, 0 deleted, 0 left alone; now at revision 4"),
         ("revert b --to 1h --dry-run", 0, "0 to restore, 1 to delete"),
+        ("revert b --to 1h --dry-run", 0, "this revert, use --to 20"),
         ("compact 4", 0, "OK"),
         ("undo 3", 4, "before revision 4 are compacted"),
         ("ls", 0, "a, 1\nb, 2\n"),
