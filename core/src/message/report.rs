@@ -145,6 +145,10 @@ pub mod extended_report {
     use core::borrow::Borrow;
     use serde::{Deserializer, Serializer};
 
+    /// A client asks for the extension by this tag of its request, which older members accept too. Older clients
+    /// outlast an upgrade, and refuse a longer report.
+    pub const TAG: u64 = 1;
+
     pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
         let report: &Report = report.borrow();
         match (report.usage.backup, report.host.future_time) {

@@ -7,7 +7,7 @@ use crate::Tls;
 use iosdb_core::{
     Caller, ClusterId, Span, Time,
     client::ClusterChoice,
-    message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
+    message::{Admin, Body, ClientRequest, ClientResponse, Report, Status, extended_report},
     rights::Need,
     wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
 };
@@ -55,7 +55,7 @@ pub fn ask_status(target: impl Into<Target>, timeout: Span) -> io::Result<Status
 
 /// Asks a node for its status and for information about its machine.
 pub fn ask_report(target: impl Into<Target>, timeout: Span) -> io::Result<Report> {
-    match ask(target, &ClientRequest::new(0, Admin::Report), timeout)? {
+    match ask(target, &ClientRequest::new(extended_report::TAG, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
         _ => Err(io::Error::other("it sent an unexpected response")),
