@@ -137,6 +137,16 @@ impl Call {
         Ok(())
     }
 
+    /// Ends a [`Call::hold`] of these bytes early.
+    pub fn release_hold(&self, bytes: usize) {
+        if bytes > SMALL_REQUEST_BYTES {
+            self.release_memory(bytes);
+            let mut inbox = self.inbox.borrow_mut();
+            inbox.reserved_bytes -= bytes;
+            self.shared.borrow_mut().reserved_bytes.subtract(inbox.tenant, bytes);
+        }
+    }
+
     /// Whether the tenant may reserve memory although it is full. That protects it from the heaviest tenant. All others
     /// together stay within the limit, so many tenants cannot add up their shares.
     fn is_within_share(&self) -> bool {

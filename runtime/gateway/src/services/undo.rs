@@ -17,6 +17,8 @@ const CALL_TIME: Span = Span::millis(300);
 /// A response lists so many keys that are written, and as many that are left alone.
 const LISTED_STEPS_MAX: u64 = 100;
 const LISTED_BYTES_MAX: usize = 4 << 10;
+/// The applier's index and its request take up to this many times the bytes of a page.
+const MEMORY_FACTOR: usize = 4;
 
 pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
     let (first, mut end) = (revision(request.revision)?, Vec::new());
@@ -51,6 +53,9 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
     let (end, mut counts, mut steps, mut written) = (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
     while planner.cursor().is_some() && call.now() < end {
         let page = read_page(call, &mut planner, end).await?;
+        // A few bytes from the client become large writes, so they are admitted like a large request.
+        let held = if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
+        call.hold(held)?;
         let mut applier = Applier::new(&page);
         while !is_dry_run && let Some((access, request)) = applier.request() {
             match call.execute(access.into(), request).await {
@@ -69,6 +74,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
             }
         }
         written = applier.revision().or(written);
+        call.release_hold(held);
         call.release_memory(page.len());
     }
     Ok(UndoResponse {

@@ -13,9 +13,10 @@ use crate::{
         request_op::Request,
         response_op::Response,
     },
+    messages::iospb::{UndoRequest, UndoResponse},
 };
 use iosdb_core::{
-    Caller, LeaseId, Span,
+    Caller, INSIGHT_LEVEL, LeaseId, Span,
     service::{Access, Service},
 };
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
@@ -284,4 +285,16 @@ fn unread_ranges_of_one_user_keep_no_large_request_of_another_out() {
     world.run();
     world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user("ada").unwrap());
     assert_eq!(world.call::<RangeResponse>("/etcdserverpb.KV/Range", &padded).unwrap().kvs.len(), 8);
+}
+
+#[test]
+fn the_writes_of_an_undo_need_room_like_a_large_request() {
+    let mut world = world_with(1, 10_000);
+    put(&mut world, "k00", 1);
+    world.store.set_level(INSIGHT_LEVEL);
+    world.set_limits(Limits { request_memory_max: 25_000, ..Limits::default() });
+    let mut calls = [(); 4].map(|()| world.open("/iospb.Undo/Undo", &[]));
+    calls.iter_mut().for_each(|call| call.send(&UndoRequest { revision: 3, ..Default::default() }));
+    let restored = calls.each_mut().map(|call| call.next::<UndoResponse>(&mut world).map(|it| it.restored));
+    assert!(restored.contains(&Some(1)) && restored.contains(&None), "{restored:?}");
 }
