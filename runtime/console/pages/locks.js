@@ -53,7 +53,7 @@ function owner({ user, host, process, program, author }) {
   return { ...author, user: user ?? author?.user, ...(host && { program, address: `${host}, pid ${process}` }) };
 }
 
-function queue(view, { name, kind, permits, holders = [], waiters = [], waiter_count = 0 }) {
+function queue(view, { name, kind, permits, holders = [], waiters = [], holder_count = 0, waiter_count = 0 }) {
   const rows = [
     ...holders.map((it) => ({ ...it, state: badge(kind === "election" ? "leads" : "holds", "good") })),
     ...waiters.slice(0, WAITERS_MAX).map((it) => ({ ...it, state: badge("waits") })),
@@ -67,7 +67,7 @@ function queue(view, { name, kind, permits, holders = [], waiters = [], waiter_c
     ["Since", (it) => ago(it.time_ms), "number"],
     ["", (it) => it.lease && revokeButton(view, it.lease, owner(it)), "number"],
   ]);
-  const taken = kind === "semaphore" ? `${holders.length} of ${plural(permits, "permit")} · ` : "";
+  const taken = kind === "semaphore" ? `${count(holder_count)} of ${plural(permits, "permit")} · ` : "";
   return card(show(fromBase64(name)), [muted(taken, plural(waiter_count, "waiter")), badge(kind, "info")], list);
 }
 

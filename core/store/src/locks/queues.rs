@@ -26,6 +26,8 @@ pub struct Queue<'a> {
     pub permits: u32,
     /// So many of the first participants hold a permit.
     pub holder_count: usize,
+    /// The participants of the queues below this name, all of which were visited to find the holders.
+    pub nested_count: usize,
     rows: &'a Rows,
 }
 
@@ -107,11 +109,16 @@ impl LockListing {
             ahead < permits as usize && permits_of(it) == permits
         };
         let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(holds).count();
-        Queue { name, kind, permits, holder_count, rows }
+        Queue { name, kind, permits, holder_count, nested_count: others.len(), rows }
     }
 }
 
 impl<'a> Queue<'a> {
+    /// The participants that hold no permit.
+    pub fn waiters(&self) -> impl ExactSizeIterator<Item = Participant<'a>> + use<'a> {
+        self.rows.values().skip(self.holder_count).map(|row| Participant::of(row))
+    }
+
     /// In the order of their turns.
     pub fn participants(&self) -> impl ExactSizeIterator<Item = Participant<'a>> + use<'a> {
         self.rows.values().map(|row| Participant::of(row))

@@ -124,6 +124,8 @@ pub struct LockQueue {
     pub waiters: ::prost::alloc::vec::Vec<LockParticipant>,
     #[prost(int64, tag = "6")]
     pub waiter_count: i64,
+    #[prost(int64, tag = "7")]
+    pub holder_count: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockParticipant {

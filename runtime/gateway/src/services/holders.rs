@@ -16,7 +16,8 @@ use iosdb_store::{
 };
 use prost::Message;
 
-const LISTED_WAITERS_MAX: usize = 100;
+/// A lock lists so many holders, and as many waiters.
+const LISTED_PARTICIPANTS_MAX: usize = 100;
 const LISTED_LEASES_MAX: usize = 1000;
 /// A response gets no further lock when it has this size.
 const LOCKS_BYTES_MAX: usize = 128 << 10;
@@ -39,16 +40,21 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
         if bytes >= LOCKS_BYTES_MAX {
             return Ok(LocksResponse { locks, more: true, cursor: name });
         }
-        let mut participants = queue.participants().map(participant);
         let lock = LockQueue {
             name,
             kind: queue.kind.to_owned(),
             permits: queue.permits.into(),
-            holders: participants.by_ref().take(queue.holder_count).collect(),
-            waiter_count: participants.len() as i64,
-            waiters: participants.take(LISTED_WAITERS_MAX).collect(),
+            holders: queue
+                .participants()
+                .take(queue.holder_count.min(LISTED_PARTICIPANTS_MAX))
+                .map(participant)
+                .collect(),
+            holder_count: queue.holder_count as i64,
+            waiter_count: queue.waiters().len() as i64,
+            waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(participant).collect(),
         };
-        bytes += lock.encoded_len();
+        // Each of many nested names visits all participants below it, so those count too.
+        bytes += lock.encoded_len() + queue.nested_count;
         locks.push(lock);
     }
     Ok(LocksResponse { locks, ..Default::default() })

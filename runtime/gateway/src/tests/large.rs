@@ -13,7 +13,7 @@ use crate::{
         request_op::Request,
         response_op::Response,
     },
-    messages::iospb::{UndoRequest, UndoResponse},
+    messages::iospb::{LocksRequest, LocksResponse, UndoRequest, UndoResponse},
 };
 use iosdb_core::{
     Caller, INSIGHT_LEVEL, LeaseId, Span,
@@ -297,4 +297,21 @@ fn the_writes_of_an_undo_need_room_like_a_large_request() {
     calls.iter_mut().for_each(|call| call.send(&UndoRequest { revision: 3, ..Default::default() }));
     let restored = calls.each_mut().map(|call| call.next::<UndoResponse>(&mut world).map(|it| it.restored));
     assert!(restored.contains(&Some(1)) && restored.contains(&None), "{restored:?}");
+}
+
+#[test]
+fn a_page_of_locks_is_bounded_for_many_holders_and_for_nested_names() {
+    let mut world = World::new();
+    let mut write = |operation: Operation<'_>| _ = world.execute(Access::Write, &encode_list(&[operation])).unwrap();
+    for lease in (1..=3000).map(LeaseId) {
+        write(Operation::Grant { lease, ttl: Span::secs(60) });
+        let key = format!("s{}{:x}-of-9999", "/".repeat(lease.0.min(100) as usize), lease.0);
+        write(Operation::put_with_lease(key.as_bytes(), b"", lease));
+    }
+    let mut page = |cursor: String| -> LocksResponse {
+        world.call("/iospb.Holders/Locks", &LocksRequest { prefix: bytes("s"), cursor: cursor.into() }).unwrap()
+    };
+    let (first, last) = (page(String::new()), page(format!("s{}", "/".repeat(99))));
+    assert!(first.more && first.locks.len() < 50);
+    assert_eq!((last.locks[0].holders.len(), last.locks[0].holder_count, last.locks[0].waiter_count), (100, 2901, 0));
 }
