@@ -133,8 +133,14 @@ impl S3Path {
     /// Parses what follows [`SCHEME`].
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
+        let key = key.trim_matches('/');
+        // Such a path may be shortened in the URL of an object, but not in the prefix of a listing.
+        if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
+            let why = format!("{SCHEME}{text}: no part of the path may be empty, `.` or `..`");
+            return Err(CommandError::new(Exit::Usage, why));
+        }
         let client = Client::new(name).map_err(|why| CommandError::new(Exit::Usage, format!("{SCHEME}{text}: {why}")));
-        Ok(Self { client: Arc::new(client?), key: key.trim_matches('/').to_owned() })
+        Ok(Self { client: Arc::new(client?), key: key.to_owned() })
     }
 
     pub fn join(&self, name: &str) -> Self {
@@ -249,6 +255,18 @@ impl Drop for Upload {
         let abort = |id| client.send(&client.bucket.abort_multipart_upload(Some(&client.credentials), key, id), b"");
         if let Some(Err(error)) = self.id.as_deref().map(abort) {
             notice(format_args!("ios: cannot remove the unfinished upload of {}: {error}", self.path));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_that_a_listing_would_miss_is_refused() {
+        for text in ["bucket/a//b", "bucket/./a", "bucket/a/../b"] {
+            assert!(S3Path::parse(text).is_err_and(|error| error.message.contains("no part of the path")), "{text}");
         }
     }
 }
