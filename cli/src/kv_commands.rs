@@ -139,7 +139,7 @@ fn run_single(
     Ok(printed.exit)
 }
 
-/// Follows `--show-revision`. A request that changes nothing gets the revision of an earlier write, which is not shown.
+/// Implements `--show-revision`. A request that changes nothing returns an earlier write's revision, which is hidden.
 fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
     if global.show_revision {
         notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
@@ -155,7 +155,7 @@ fn has_changed(outcome: &OperationReply<'_>) -> bool {
     }
 }
 
-/// Follows `--show-revision` for a command whose changes may have any number of revisions.
+/// Implements `--show-revision` for a command whose changes may span several revisions.
 fn show_final_revision(global: &Global, revision: Revision) {
     if global.show_revision {
         notice(format_args!("now at revision {revision}"));

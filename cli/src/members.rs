@@ -108,8 +108,8 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     Ok(members)
 }
 
-/// The members as one of them sees them. None counts as local, because the reader is at a browser. A member that runs,
-/// but cannot be asked, is left out: a missing link is a finding of the member that has asked.
+/// The members as the surveying member sees them. None counts as local, because the user is at a browser. A member that
+/// runs but cannot be asked is left out: the surveying member already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let (own, latency) = (&overview.own, overview.duration);
     let midpoint_ns = own.host.unix_ns.saturating_sub(latency.0 / 2);

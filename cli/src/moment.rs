@@ -34,7 +34,7 @@ impl Moment {
             Moment::Time(time) => time,
         };
         let ((revision, current), future) = (search(connection, time)?, future());
-        // A change whose time lies in the future may have been made at any time, even long before this moment.
+        // A change with a timestamp in the future may really be older than the requested moment.
         if revision < current && time < future && search(connection, future)?.0 == revision {
             let why = format!(
                 "not done: the times after revision {revision} lie in the future; give a revision, and see `ios doctor`"
@@ -53,7 +53,7 @@ impl Moment {
     }
 }
 
-/// No correct clock of a leader shows this time yet.
+/// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.
 pub fn future() -> UnixTime {
     UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
 }

@@ -75,7 +75,7 @@ impl fmt::Display for ParseTimeError {
 
 impl core::error::Error for ParseTimeError {}
 
-/// RFC 3339, with optional seconds. The zone is required, because a wrong guess would revert hours too much.
+/// RFC 3339, with optional seconds. The zone is required: with a wrong guess, a revert would be off by hours.
 impl FromStr for UnixTime {
     type Err = ParseTimeError;
 

@@ -32,7 +32,7 @@ let members = [];
 
 async function identify() {
   const caller = await call("ios/whoami").catch((error) => {
-    // After the end of a token, a certificate may still do, or authentication may be off.
+    // After a token expires, a certificate may still identify the user, or authentication may be off.
     if (error.kind === "login" && forgetToken()) return call("ios/whoami");
     throw error;
   });

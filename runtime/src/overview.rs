@@ -101,7 +101,7 @@ impl Collector {
 
     /// The answer of this member to a survey.
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
-        // The peer has the others already, and they are most of a report.
+        // The peer already knows the launches of other members, and they are most of a report.
         report.launches.retain(|node, _| *node == report.status.node);
         postcard::to_allocvec(&Answer { report, load: self.load }).expect("a vector has room")
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const TIMEOUT: Span = Span::secs(2);
 /// The shortest time between the starts of two surveys. Any user may ask, and each survey costs all members some work.
 const INTERVAL: Span = Span::millis(50);
-/// The most requests that wait for their start: of all tenants, and of one.
+/// The maximum number of queued requests: in total, and per tenant.
 const WAITING_MAX: usize = 64;
 const WAITING_OF_TENANT_MAX: usize = 16;
 /// The cost of a survey in the fair queue. Large enough that each tenant gets one per round.
@@ -27,7 +27,7 @@ const NO_ANSWER: Part = Err(Silence::Timeout);
 pub enum Silence {
     NoLink,
     Timeout,
-    /// Its program knows no surveys, or answers in another format.
+    /// Its version does not support surveys, or answers in another format.
     OtherVersion,
     StaleRights,
 }

@@ -217,7 +217,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     );
 }
 
-/// The mark holds for an optimised program, so `.ci/run` runs this test with `--release`.
+/// The time limit is for an optimised program, so `.ci/run` runs this test with `--release`.
 #[test]
 fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
     let cluster = Cluster::start(1, "");

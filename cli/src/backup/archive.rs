@@ -20,7 +20,7 @@ use iosdb_store::{
 };
 use std::{io::Read, path::Path};
 
-/// More than a follower writes. It bounds the memory that a damaged segment takes.
+/// No valid segment is this large. The limit bounds the memory that a damaged one takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// A replay keeps the newest changes up to this size. An hour of a busy prefix may not fit into the memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
@@ -38,11 +38,11 @@ pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>
 
 pub struct Archive {
     pub location: Location,
-    /// `None` if no follower has written here.
+    /// `None` if `ios backup --follow` has not written here.
     pub catalog: Option<Catalog>,
     /// The names of the plain backups in the folder, oldest first.
     pub backups: Vec<String>,
-    /// That of the cluster which will use the states.
+    /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
     identities: Option<Identities>,
 }
@@ -82,7 +82,7 @@ impl Archive {
                 return Ok(backup);
             }
             let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
-            // A change whose time lies in the future may have been made at any time, even long before this moment.
+            // A change with a timestamp in the future may really be older than the requested moment.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
                 && (time..end.time).contains(&moment::future())
             {
@@ -127,7 +127,7 @@ impl Archive {
         input::invalid(&self.location, &format!("lacks {state}: {why}. {advice}"))
     }
 
-    /// Carries out a plan. `history_of` is that of [`Replay::begin`].
+    /// Executes a plan. See [`Replay::begin`] for `history_of`.
     pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, CommandError> {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;

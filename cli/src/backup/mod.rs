@@ -70,7 +70,7 @@ const SERIES_RETRY_DELAY: Span = Span::secs(60);
 const FAILED_COPIES_MAX: usize = 6;
 /// The default of `--warn-after` for a single backup, which suits a daily job.
 const WARN_AFTER: Span = Span::secs(48 * 3600);
-/// A backup says within this many bytes where it lies in the stream of changes, or not at all.
+/// If a backup records its position in the stream of changes, it does so within this many bytes of its start.
 const POINT_WITHIN_BYTES: usize = 1 << 20;
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
@@ -121,7 +121,7 @@ fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, Com
     })
 }
 
-/// Tells the cluster that it has a new backup. A failure leaves that backup as good as it is.
+/// Tells the cluster that it has a new backup. The backup is valid even if this fails.
 fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
     let planned = arguments.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
     let request =

@@ -177,7 +177,7 @@ impl S3Path {
     }
 }
 
-/// Hides the kinds of errors, so that a broken connection is not taken for a damaged object.
+/// Erases the kind of each error, so that a broken connection is not mistaken for a damaged object.
 struct Download<R>(R);
 
 impl<R: Read> Read for Download<R> {

@@ -23,7 +23,7 @@ use iosdb_store::{
 };
 use std::os::unix::ffi::OsStrExt;
 
-/// The history is replayed in pieces, which grow while they have less than this.
+/// The history is replayed in pieces. After a piece with fewer bytes of history than this, the next one is longer.
 const SMALL_HISTORY_BYTES: u64 = 16 << 20;
 
 /// Returns `None` for a command without `--archive`.
@@ -68,7 +68,7 @@ struct Search<'a> {
     /// Changes up to here are too old.
     after: Option<Until>,
     until: Until,
-    /// Its limit counts down.
+    /// `query.limit` is the number of changes that may still be printed.
     query: ChangeQuery<'a>,
     printer: Printer,
 }

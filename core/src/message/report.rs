@@ -132,7 +132,7 @@ pub struct Usage {
 /// What the last program that took a backup has told the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// Unknown if a follower has not stored anything yet.
+    /// Unknown if `ios backup --follow` has not stored anything yet.
     pub time: UnixTime,
     pub overdue_at: Option<UnixTime>,
 }
@@ -348,7 +348,7 @@ impl fmt::Display for Storage {
 }
 
 impl Host {
-    /// A time of day that is further ahead of a clock lies in the future.
+    /// A timestamp counts as being in the future if it is ahead of the local clock by more than this.
     pub const CLOCK_TOLERANCE: Span = Span::secs(60);
     /// The period for [`Host::recent_elections`].
     pub const ELECTIONS_PERIOD: Span = Span::secs(600);

@@ -440,7 +440,7 @@ impl Replica {
     }
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        // A new cluster reaches this level without a change, so only the journal knows it.
+        // A new cluster reaches this level without a reconfiguration, so only the journal records it.
         let marked = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
         let level_min = marked.unwrap_or(0).max(self.log.history().level());
         let rules = (level_min, self.epoch(), turn.now - self.options.heartbeat);

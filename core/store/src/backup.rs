@@ -49,7 +49,7 @@ impl BackupFilter {
         Ok(kept)
     }
 
-    /// The place of the snapshot in the stream of changes. One of the first parts says it, if the store is followed.
+    /// The snapshot's position in the stream of changes, from one of its first parts. `None` if there is no stream.
     pub fn point(&self) -> Option<Point> {
         self.point
     }

@@ -21,7 +21,7 @@ pub struct SizeQuery<'a> {
     pub measure: Measure<'a>,
     /// Empty, or from the previous page.
     pub cursor: &'a [u8],
-    /// The most rows of the page. Zero counts as one.
+    /// The maximum number of rows in the page. Zero counts as one.
     pub limit: u32,
 }
 
@@ -34,7 +34,7 @@ pub enum Measure<'a> {
     History { depth: u8 },
     /// One row for each prefix of the next level, and for each key outside those.
     Children,
-    /// One row for each key that contains this text, in either case of ASCII.
+    /// One row for each key that contains this text, ignoring ASCII case.
     Matches(&'a [u8]),
 }
 

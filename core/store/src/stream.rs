@@ -7,8 +7,8 @@
 //! record   revision  time  number of the author  [author]  change
 //! change   00 key value lease | 01 key | 02 lease ttl owner next id | 03 lease | 04 request about users | 05
 //! ```
-//! Numbers and lengths in a record take 7 bits a byte. Revision and time are differences to the previous record of the
-//! page. Authors are numbered within a page, and are spelled out at their first use.
+//! Numbers and lengths in a record are varints. Revision and time are differences to the previous record of the page.
+//! Authors are numbered within a page, and are spelled out at their first use.
 
 use crate::{
     Author, Stamp,

@@ -13,7 +13,7 @@ use iosdb_core::{
 };
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-/// The most questions that wait for this member's workers. Further ones get no answer.
+/// The maximum number of questions that wait for this member's workers. Further ones get no answer.
 const QUESTIONS_MAX: usize = 32;
 
 /// A question to this member.
@@ -131,7 +131,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The part of this member.
+    /// This member's answer to a survey.
     fn answer_survey(&mut self, now: Time, question: Question) -> Vec<u8> {
         let (service, caller) = (self.node.service(), question.caller.borrowed());
         let may = |action: iosdb_core::rights::Action<'_>| service.authorize(caller, action).is_ok();

@@ -25,7 +25,7 @@ const BUSY_REQUESTS: u64 = 20_000;
 const BUSY_UNSAMPLED_MAX: u64 = 16;
 /// A key counts for its prefixes down to this level.
 const LEVELS_MAX: usize = 3;
-/// The most requests that are followed at a time.
+/// The maximum number of requests that are followed at a time.
 const FOLLOWED_MAX: usize = 16_384;
 /// A request gets no response if its client disconnects. It is forgotten after this time.
 const FOLLOW_TIMEOUT: Span = Span::secs(15);
@@ -112,7 +112,7 @@ impl Meter {
         let (is_write, bytes) = match &request.body {
             Body::Write { payload, .. } => (true, payload.len()),
             Body::Read { payload, .. } | Body::Watch { payload, .. } => (false, payload.len()),
-            // These belong to a connection or to an earlier request. The observer is left out too.
+            // These belong to a connection or to an earlier request. `ios top` does not count its own surveys either.
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } | Body::Suggest => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Admin(_) => (false, 0),
@@ -210,8 +210,8 @@ impl Meter {
         }
     }
 
-    /// Of the requests that were answered since the last call, the one that has probably taken longest to execute: one
-    /// about a range of keys, or else any, with the longest reply.
+    /// The probably slowest request that was answered since the last call. Range requests rank first, and then the
+    /// longest reply wins.
     pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
         self.heaviest.take().map(|(sample, _)| sample)
     }

@@ -10,7 +10,7 @@ const BUCKET_SIZE: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Sketch<V> {
-    /// Apart from the rest, so that a search reads little memory.
+    /// Stored apart from weights and values, so that a search reads little memory.
     hashes: Vec<u64>,
     weights: Vec<u64>,
     values: Vec<Option<V>>,

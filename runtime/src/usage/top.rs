@@ -13,7 +13,7 @@ use iosdb_store::{Keys, levels};
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The most clients in an answer, and the most prefixes.
+/// The maximum number of clients, and of prefixes, in an answer.
 const ROWS_MAX: usize = 200;
 
 pub(crate) fn part(Totals { span, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {

@@ -13,13 +13,13 @@ use serde_json::{Map, Value, json};
 
 /// The number of writes that are shown as text without `--dry-run`. Keys that are left alone are always shown.
 const SHOWN_WRITES_MAX: u64 = 20;
-/// Less than a step has of the replaced value, so that a longer value can be recognized.
+/// Below the length to which a step cuts the replaced value, so that a cut value can be recognized.
 const SHOWN_BYTES_MAX: usize = REPLACED_BYTES_MAX / 2;
 
 pub struct Report {
     is_json: bool,
     is_dry_run: bool,
-    /// Those of the plan, until writing begins.
+    /// The planned counts until writing begins, and then the actual ones.
     counts: Counts,
     has_leased_keys: bool,
     revision: Option<Revision>,

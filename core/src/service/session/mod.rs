@@ -383,7 +383,7 @@ impl<S: Service> Machine<S> {
         &self.service
     }
 
-    /// For a restore that adds later changes to the state of a backup. A node never lends its own machine.
+    /// Lets a restore replay an archive on the state of a backup. A running node never exposes its state this way.
     pub fn service_mut(&mut self) -> &mut S {
         &mut self.service
     }

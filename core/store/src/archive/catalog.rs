@@ -60,7 +60,7 @@ impl Object {
     }
 }
 
-/// The last changes that belong to a state.
+/// The time or revision at which a replay stops, inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
     Time(UnixTime),
@@ -83,7 +83,7 @@ impl Until {
 
     fn is_complete_at(self, point: Point) -> bool {
         match self {
-            // Further changes may have the time of the point.
+            // Changes after the point may have the same timestamp.
             Self::Time(last) => last < point.time,
             Self::Revision(last) => last <= point.revision,
         }

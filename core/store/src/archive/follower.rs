@@ -58,7 +58,7 @@ pub enum Task {
 /// The result of a task that has succeeded.
 #[derive(Default, Debug)]
 pub struct Done {
-    /// Of a read or a write.
+    /// The cluster's reply, if the task was a read or a write.
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
 }
@@ -176,7 +176,7 @@ impl Follower {
         tasks
     }
 
-    /// An object that is too old by the clocks of both cluster and follower, so one wrong clock deletes nothing.
+    /// An object that has expired by both the cluster's clock and the local one, so one wrong clock deletes nothing.
     fn expired(&self, now: Time) -> Option<Object> {
         let own_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
         self.catalog.expired(own_time.min(self.open?.end.time) - self.options.keep_for?)
@@ -184,7 +184,7 @@ impl Follower {
 
     fn is_segment_due(&self, now: Time) -> bool {
         let (sealed_at, was_empty) = self.sealed;
-        // The first empty segment comes soon, because only it shows that the moment of the last change is complete.
+        // The first empty segment is not delayed: it proves that no further change has the timestamp of the last one.
         let is_idle = was_empty && self.pages.is_empty();
         let interval = if is_idle { self.options.empty_segment_every } else { self.options.segment_every };
         self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval

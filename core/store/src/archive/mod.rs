@@ -4,7 +4,7 @@
 //! *position*, which counts up from change to change and is the same at all members. An archive has two kinds of
 //! objects: a *base* is a backup, and a *segment* is a piece of the stream.
 //!
-//! - [`Follower`] reads the stream, and decides what to store and to delete.
+//! - [`Follower`] reads the stream, and decides what to store and to delete. It is a client, not a member.
 //! - [`Catalog`] knows from the names of the objects which moments they cover.
 //! - [`Replay`] applies segments to a base.
 //!

@@ -12,11 +12,11 @@ pub use queues::{LockListing, Participant, Queue};
 
 use iosdb_core::LeaseId;
 
-/// A row has this many bytes of its key's value.
+/// A row includes at most this many bytes of its key's value.
 pub const SHOWN_VALUE_BYTES_MAX: usize = 1024;
 /// Separates the lease id from the number of permits in the key of a semaphore.
 pub(crate) const PERMITS_SEPARATOR: &str = "-of-";
-/// The longest end of a participant's key: a slash, a signed lease id, and the number of permits.
+/// The longest suffix of a participant's key: a slash, a signed lease id, and the number of permits.
 const SUFFIX_BYTES_MAX: usize = 32;
 /// The Python clients `etcd3` and `etcd3gw` hold a lock by creating one key below this prefix, with a lease.
 const PYTHON_PREFIX: &[u8] = b"/locks/";

@@ -24,7 +24,7 @@ pub struct Queue<'a> {
     pub name: &'a [u8],
     pub kind: &'static str,
     pub permits: u32,
-    /// So many of the first participants hold a permit.
+    /// The number of holders. They are the first participants in the queue.
     pub holder_count: usize,
     /// The participants of the queues below this name, all of which were visited to find the holders.
     pub nested_count: usize,

@@ -3,9 +3,9 @@
 //! A row exists exactly while a current entry, a lease or a retained change refers to it, and a new row takes the
 //! lowest free number. So a snapshot needs only the names, and a member that restores it counts the references again.
 //!
-//! Clients choose their own names, so the table is bounded. A tenant gets a further row with all details only while it
-//! has fewer rows than remain free of the first three quarters. After that it gets one row with just its user or
-//! address. So a client that invents names neither hides itself nor crowds out others.
+//! Clients choose their own names, so the table is bounded. Rows with all details may fill three quarters of it, and a
+//! tenant gets another one only while it has fewer than are free there. After that it gets one row with just its user
+//! or address. So a client that invents names neither hides itself nor crowds out others.
 
 use super::table::Table;
 use crate::Author;
@@ -49,7 +49,7 @@ pub(super) struct Authors {
     /// The rows without holders, by their last change.
     idle: BTreeSet<(Revision, AuthorId)>,
     rows_by_tenant: Shares,
-    /// The removed rows that compacted changes in memory may name, by id and last change. They differ between members.
+    /// Removed rows, by id and last change, kept for compacted changes that are still in memory. Not replicated.
     retired: BTreeMap<(AuthorId, Revision), Vec<u8>>,
     retired_by_age: BTreeSet<(Revision, AuthorId)>,
     /// The name that was looked up last, and its id if it has a row. Requests of one client often follow each other.
@@ -102,7 +102,7 @@ impl Authors {
 
     #[inline]
     pub fn free_retired(&mut self, oldest_in_memory: Revision) {
-        // A part of the revision before may still be in memory.
+        // Some changes of the preceding revision may still be in memory.
         while let Some(&(last_change, id)) = self.retired_by_age.first()
             && last_change.next() < oldest_in_memory
         {

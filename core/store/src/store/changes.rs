@@ -21,7 +21,7 @@ impl Store {
         self.work_limits.scanned_changes.saturating_mul(10)
     }
 
-    /// A cursor is one more than the position between the changes that were visited and the others.
+    /// A cursor is the position of the boundary between visited and unvisited changes, plus one, because 0 means none.
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
         let unread = match (query.newest_first, query.keys) {

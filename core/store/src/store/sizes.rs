@@ -8,7 +8,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
 use iosdb_core::{Revision, service::word_bytes};
 
-/// A key costs two visits, and one more for each this many bytes. That also bounds the length of the reply.
+/// A key costs two visits, plus its length divided by this number. That also bounds the length of the reply.
 const KEY_BYTES_PER_VISIT: usize = 32;
 
 /// A page that is being filled.

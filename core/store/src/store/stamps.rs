@@ -27,7 +27,7 @@ pub(super) const GRANT: u8 = 34;
 
 /// The last time that fits into a [`PackedStamp`], in the year 2109.
 const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
-/// The time between a restore and its start entry. It is known, so the state keeps its level.
+/// The clock from a restore until the start entry. It differs from "unknown", so that the state keeps its level.
 const RESTORED: UnixTime = UnixTime(1);
 
 /// A time and the id of an author. Seven bytes fit into the padding of a change. The default is unknown.

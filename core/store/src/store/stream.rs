@@ -50,7 +50,7 @@ struct Row {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct State {
-    /// No row is missing from this position on. `None` until somebody follows the store.
+    /// No row is missing from this position on. `None` until the first [`BackupRequest::Follow`].
     first: Option<u64>,
     next_row: u64,
     last_backup: Option<LastBackup>,
@@ -69,7 +69,7 @@ fn decode_state(part: &mut Cursor<'_>) -> Option<(Point, State)> {
     Some((Point::decode(part)?, from_bytes(part.rest())?))
 }
 
-/// The point of a snapshot in the stream, if `part` says it.
+/// The position of a snapshot in the stream, if `part` contains it.
 pub(crate) fn point_in(part: &[u8]) -> Option<Point> {
     let (point, state) = decode_state(&mut Cursor::new(part.strip_prefix(&[STATE])?))?;
     state.first.and(Some(point))
@@ -163,7 +163,7 @@ impl Store {
                 writer.stream(&Page { first: end.position, end, more: false, records: b"" });
             }
             BackupRequest::Report { time, warn_after } => {
-                // A follower that never stores anything is overdue some time after its first report.
+                // The first report starts the timer, so that an archive that never gets a backup becomes overdue too.
                 if time.is_known() || state.last_backup.is_none() {
                     let time = time.min(end.time);
                     let since = if time.is_known() { time } else { end.time };

@@ -77,7 +77,7 @@ impl Applier {
                 outcomes.iter().map(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).collect()
             }
             Ok(Reply::Brief(BriefReply::Done { succeeded })) if is_write => vec![succeeded; count],
-            // The next attempt gets the reason.
+            // A brief reply lacks the reason for the refusal. The retry returns it.
             Ok(Reply::Brief(BriefReply::Refused)) => return Ok(()),
             Ok(Reply::Refused(error)) => return self.on_refusal(error),
             _ => return Err(ReplyError::Unexpected),

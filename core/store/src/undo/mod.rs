@@ -25,7 +25,7 @@ pub use planner::Planner;
 use crate::{Pair, locks::claim_of};
 use iosdb_core::{LeaseId, Revision};
 
-/// A step has this many bytes of the value that it replaces.
+/// A step includes at most this many bytes of the value that it replaces.
 pub const REPLACED_BYTES_MAX: usize = 64;
 
 /// The number of steps of each kind.

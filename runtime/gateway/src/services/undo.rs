@@ -14,7 +14,7 @@ use iosdb_store::{
 
 /// A call begins no page after this time.
 const CALL_TIME: Span = Span::millis(300);
-/// A response lists so many keys that are written, and as many that are left alone.
+/// A response lists at most this many written keys, and as many that are left alone.
 const LISTED_STEPS_MAX: u64 = 100;
 const LISTED_BYTES_MAX: usize = 4 << 10;
 /// The applier's index and its request take up to this many times the bytes of a page.

@@ -39,7 +39,7 @@ struct Undo {
 }
 
 impl UndoClient {
-    /// If so, the client's next request follows without a pause.
+    /// Whether an undo is in progress. The client then sends its next request without a pause.
     pub fn is_busy(&self) -> bool {
         self.undo.is_some() && self.request_count < REQUESTS_MAX
     }
