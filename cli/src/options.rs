@@ -86,7 +86,7 @@ pub fn without_empty_variable(argument: Arg) -> Arg {
 pub enum Format {
     /// Columns with a heading
     Table,
-    /// A table with more columns, for `ios status`
+    /// A table with more columns, for `ios status` and `ios history`
     Wide,
     /// One JSON value
     Json,

@@ -97,7 +97,7 @@ impl Archive {
         let revision = backup.head.revision;
         if at.is_some_and(|at| until(at) != Until::Revision(revision)) {
             let why =
-                format!("holds only revision {revision}. Other moments need an archive from `ios backup --follow`");
+                format!("holds only revision {revision}. Give that number, or an archive from `ios backup --follow`");
             return Err(input::invalid(&file, &why));
         }
         Ok(backup)

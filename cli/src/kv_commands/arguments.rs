@@ -461,7 +461,7 @@ pub struct Watch {
 
 #[derive(Args, Clone, Debug)]
 pub struct History {
-    /// Key whose changes to show
+    /// Key whose changes to show. For all keys, use --prefix ''
     #[arg(required_unless_present = "as_prefix")]
     pub key: Option<OsString>,
     #[command(flatten)]

@@ -161,7 +161,7 @@ fn confirm_and_apply(
 
 fn confirm() -> Result<(), CommandError> {
     if !io::stdin().is_terminal() {
-        return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without a question"));
+        return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without being asked"));
     }
     notice("Write this? [y/N]");
     let mut answer = String::new();

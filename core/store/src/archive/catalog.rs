@@ -105,7 +105,7 @@ impl fmt::Display for Uncovered {
             Self::NoBase => f.write_str("it has no base"),
             Self::BeginsAt(Point { time, revision, .. }) => write!(f, "it begins at {time}, with revision {revision}"),
             Self::Gap(gap) => write!(f, "it has a gap from {gap}: a segment is missing, or was never written"),
-            Self::EndsAt(Point { time, revision, .. }) => write!(f, "it ends at {time}, with revision {revision}"),
+            Self::EndsAt(Point { time, revision, .. }) => write!(f, "it ends at revision {revision}, before {time}"),
         }
     }
 }
