@@ -52,6 +52,7 @@ pub fn client_options(global: &Global) -> ClientOptions {
 
 /// `ios LOGIN@HOST`, which the history shows in a cluster without users. Only holders of locks add their process,
 /// because each name takes a row in the table of authors.
+#[expect(clippy::disallowed_methods, reason = "the login name is not a setting")]
 pub fn client_name(process: Option<u32>) -> String {
     let variable = |name| std::env::var(name).ok().filter(|login| !login.is_empty());
     let login = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(variable);

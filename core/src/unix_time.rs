@@ -35,7 +35,7 @@ impl Sub<Span> for UnixTime {
     type Output = UnixTime;
 
     fn sub(self, span: Span) -> UnixTime {
-        UnixTime(self.0.saturating_sub(span.0 / NANOS_PER_MILLI))
+        UnixTime(self.0.saturating_sub(Self::from_nanos(span.0).0))
     }
 }
 

@@ -336,14 +336,7 @@ impl<S: Service> Node<S> {
                     return;
                 }
             }
-            Input::ClientClosed { connection } => {
-                self.connections.remove(&connection);
-                self.announcements.subscribers.remove(&connection);
-                self.ready_reads.forget(connection);
-                self.block_requests.retain(|request| request.connection != connection);
-                self.watches.forget(connection);
-                self.replica.forget(connection);
-            }
+            Input::ClientClosed { connection } => self.forget_connection(connection),
             Input::FlowControl { connection, open } if self.connections.contains(&connection) => {
                 self.ready_reads.set_flow(connection, open);
                 self.watches.set_flow(connection, open);
@@ -376,6 +369,15 @@ impl<S: Service> Node<S> {
             Input::Shutdown => self.shut_down(out),
         }
         self.after_input(out, false);
+    }
+
+    fn forget_connection(&mut self, connection: ConnectionId) {
+        self.connections.remove(&connection);
+        self.announcements.subscribers.remove(&connection);
+        self.ready_reads.forget(connection);
+        self.block_requests.retain(|request| request.connection != connection);
+        self.watches.forget(connection);
+        self.replica.forget(connection);
     }
 
     /// When the driver must feed [`Input::Wake`], and for which timer. A *turn* is one iteration of the driver's loop.

@@ -3,7 +3,7 @@
 
 use super::{samples::*, *};
 use crate::message::PeerMessage;
-use alloc::{format, string::String};
+use alloc::{format, string::String, vec::Vec};
 use core::fmt::Debug;
 use expect_test::{Expect, expect};
 
@@ -33,8 +33,8 @@ fn debug_from_variant(message: &impl Debug) -> String {
     body.trim_start_matches("Admin(").into()
 }
 
-#[test]
-fn peer_message_encoding_is_stable() {
+/// The samples that no other test covers, shortened.
+fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages
         .retain(|message| !is_state_message(message) && !is_read_message(message) && !is_flow_control_message(message));
@@ -46,6 +46,12 @@ fn peer_message_encoding_is_stable() {
             entries.pop();
         }
     }
+    messages
+}
+
+#[test]
+fn peer_message_encoding_is_stable() {
+    let messages = consensus_messages();
     let expected = expect![[r#"
         Hello b506010045000000000000009e82928786e979b1
           0001013f80808080808080808080808080801c0401ffffffffffffffffffffffffffffffffffff03

@@ -1,5 +1,7 @@
 //! The result types for reads of the history.
 
+#![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
+
 use crate::entry::{Change, Value};
 use iosdb_store::{self as store, StampedEvent};
 use std::{

@@ -16,6 +16,7 @@ pub(crate) struct Accepted {
 /// Backpressure begins above this many bytes of unsent responses: the member stops reading from the client.
 const BACKPRESSURE_THRESHOLD: usize = 1 << 20;
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each native request a cache miss")]
 pub(super) enum Protocol {
     /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
     Unknown(Vec<u8>),

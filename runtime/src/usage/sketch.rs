@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_late_heavy_hitter_is_found_among_many_items_and_none_is_overrated() {
-        let item = |number: u64| if number >= 50_000 && number % 100 == 0 { 0 } else { number + 1 };
+        let item = |number: u64| if number >= 50_000 && number.is_multiple_of(100) { 0 } else { number + 1 };
         let sketch = counted((0..100_000).map(|number| hash_words([item(number)])));
         assert_eq!(sketch.iter().count(), BUCKETS * BUCKET_SIZE);
         let repeated: Vec<_> = sketch.iter().filter(|(_, count)| **count > 1).collect();

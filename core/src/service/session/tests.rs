@@ -236,7 +236,7 @@ fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
         time: Time(time),
         view: View { round, node: NodeId(1) },
         base_index: Index(base_index),
-        time_of_day: crate::UnixTime::UNKNOWN,
+        time_of_day: UnixTime::UNKNOWN,
     }
 }
 

@@ -1,5 +1,7 @@
 //! The methods of the store. The blocking store calls them too.
 
+#![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
+
 use super::{Election, Lease, Lock, Watch};
 use crate::{
     Tls,

@@ -1,5 +1,7 @@
 //! The blocking store, with its ranges and watches.
 
+#![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
+
 use super::{Election, Lease, Lock, block_on};
 use crate::{
     Tls, asynchronous,
