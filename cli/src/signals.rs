@@ -73,7 +73,7 @@ pub fn exit_on_stop() -> Result<(), CommandError> {
 }
 
 /// For commands that run as a service: a stop signal calls `stop`, and a reload signal has no effect.
-pub fn stop_service_with(stop: fn(i32)) -> Result<(), CommandError> {
+pub fn stop_service_with(stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
     handle(&[STOP, RELOAD].concat(), move |signal| match is_stop(signal) {
         true => stop(signal),
         false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),

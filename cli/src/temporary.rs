@@ -56,15 +56,15 @@ fn remove(path: &Path) {
     }
 }
 
-/// For commands that run as a service: from now on, reload signals are ignored, and only stop signals remove the paths
-/// and end the process. Call this before creating the first [`TemporaryPath`].
-pub fn survive_reloads() -> Result<(), CommandError> {
+/// For commands that run as a service: from now on, reload signals are ignored, and a stop signal calls `on_stop`, which
+/// must lead to [`remove_and_exit`]. Call this before creating the first [`TemporaryPath`].
+pub fn survive_reloads(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;
-    signals::stop_service_with(|signal| remove_and_exit(signal))
+    signals::stop_service_with(on_stop)
 }
 
-fn remove_and_exit(signal: i32) -> ! {
+pub fn remove_and_exit(signal: i32) -> ! {
     // The mutex stays locked until the exit, so no new temporary path can be created.
     let paths = paths();
     paths.iter().flatten().for_each(|path| remove(path));

@@ -50,7 +50,8 @@ struct Worker {
 }
 
 pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit, CommandError> {
-    temporary::survive_reloads()?;
+    let (stop, signals) = mpsc::channel();
+    temporary::survive_reloads(move |signal| _ = stop.send(signal))?;
     let catalog = prepare(global, &folder)?;
     match catalog.segments.last() {
         Some(last) => notice(format_args!("{folder}: the archive continues after revision {}", last.end.revision)),
@@ -61,7 +62,19 @@ pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
     let (options, mut clock) = (options(arguments), Clock::default());
     let mut follower = Follower::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
+    let mut shutdown = None;
     loop {
+        if let Ok(signal) = signals.try_recv() {
+            follower.drain();
+            // A second signal ends the wait.
+            shutdown = Some((signal, clock.now() + if shutdown.is_none() { global.timeout } else { Span::ZERO }));
+        }
+        if let Some((signal, _)) = shutdown.filter(|(_, deadline)| follower.is_drained() || clock.now() >= *deadline) {
+            if !follower.is_drained() {
+                notice("warning: the archive may lack the last changes; start this command again to add them");
+            }
+            temporary::remove_and_exit(signal);
+        }
         if threads.iter().any(|(_, thread)| thread.is_finished()) {
             return Err(CommandError::new(Exit::Invariant, "a thread of the follower has ended"));
         }

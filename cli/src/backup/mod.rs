@@ -87,7 +87,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         take_backup(global, arguments, path)?;
         return Ok(Exit::Ok);
     };
-    temporary::survive_reloads()?;
+    temporary::survive_reloads(|signal| temporary::remove_and_exit(signal))?;
     loop {
         let mut clock = Clock::default();
         let started = clock.now();

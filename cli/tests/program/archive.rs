@@ -178,3 +178,13 @@ fn an_older_client_gets_its_report_without_the_last_backup() {
     let answer = ask(address, &ClientRequest::new(0, Admin::Report), timeout);
     assert!(matches!(answer, Ok(ClientResponse::Report { report, .. }) if report.usage.backup.is_none()));
 }
+
+#[test]
+fn a_graceful_shutdown_stores_the_last_changes() {
+    let (cluster, archive) = start("");
+    let mut follower = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --flush-every 1h"));
+    eventually("there is a base", || archive.inspect(&cluster)["bases"] == 1);
+    cluster.ios(&["put", "conf/a", "last"]);
+    follower.stop(rustix::process::Signal::TERM);
+    archive.expect(&cluster, "get conf/a --archive TARGET", 0, "last");
+}

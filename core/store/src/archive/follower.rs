@@ -123,6 +123,8 @@ pub struct Follower {
     may_have_diverged: bool,
     next_periodic_base: Time,
     base_retry_delay: Span,
+    /// After [`Follower::drain`]: how many more reads must reach the end of the stream.
+    reads_left: Option<u8>,
 }
 
 impl Follower {
@@ -143,8 +145,19 @@ impl Follower {
             may_have_diverged: last.is_some(),
             next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
             base_retry_delay: options.retry_after,
+            reads_left: None,
             catalog,
         }
+    }
+
+    /// Begins a graceful shutdown, which stores all changes that are committed by now.
+    pub fn drain(&mut self) {
+        // The read in progress may have missed the last changes.
+        self.reads_left = Some(2);
+    }
+
+    pub fn is_drained(&self) -> bool {
+        self.reads_left == Some(0) && self.queue.is_empty() && self.needs_base_from.is_none()
     }
 
     /// The tasks to begin. The driver calls this after each task, and at least every [`FollowOptions::read_every`].
@@ -155,7 +168,8 @@ impl Follower {
         let begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
         let mut tasks = Vec::new();
         if let Some(open) = self.open {
-            if self.queue.len() < self.options.queued_segments && begin(&mut self.timers.read) {
+            let may_read = self.queue.len() < self.options.queued_segments && self.reads_left != Some(0);
+            if may_read && begin(&mut self.timers.read) {
                 tasks.push(Task::Read(BackupRequest::Read { position: open.end.position, time: open.end.time }));
             }
             let is_base_due = self.needs_base_from.is_some() || now >= self.next_periodic_base;
@@ -225,6 +239,10 @@ impl Follower {
                 open.end = end.max(page.end);
                 self.may_have_diverged = false;
                 self.timers.read = if page.more { now } else { now + self.options.read_every };
+                if let Some(reads_left) = self.reads_left.as_mut().filter(|_| !page.more) {
+                    *reads_left -= 1;
+                    self.seal(now);
+                }
                 Ok(())
             }
             Err(FollowError::Refused(ExecutionError::Compacted(_))) => {
