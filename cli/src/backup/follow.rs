@@ -5,6 +5,7 @@ use super::{
     archive::catalog_of,
     arguments::Backup,
     ask, copy_from_any_source,
+    input::is_encrypted,
     location::Location,
     target::{Target, Writer, remove_unlocked_parts},
 };
@@ -52,7 +53,7 @@ struct Worker {
 pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit, CommandError> {
     let (stop, signals) = mpsc::channel();
     temporary::survive_reloads(move |signal| _ = stop.send(signal))?;
-    let catalog = prepare(global, &folder)?;
+    let catalog = prepare(global, arguments, &folder)?;
     match catalog.segments.last() {
         Some(last) => notice(format_args!("{folder}: the archive continues after revision {}", last.end.revision)),
         None => notice(format_args!("{folder}: the archive begins")),
@@ -110,7 +111,7 @@ fn options(arguments: &Backup) -> FollowOptions {
 }
 
 /// Finds the mistakes that no retry corrects, and returns what the folder holds.
-fn prepare(global: &Global, folder: &Location) -> Result<Catalog, CommandError> {
+fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Catalog, CommandError> {
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
         let why = "--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH";
         return Err(CommandError::new(Exit::Usage, why));
@@ -124,6 +125,12 @@ fn prepare(global: &Global, folder: &Location) -> Result<Catalog, CommandError> 
     if catalog.cluster != cluster {
         let why = format!("{folder} holds the archive of the cluster {}, and this is {cluster}", catalog.cluster);
         return Err(CommandError::new(Exit::Usage, why + ". A restored cluster needs a new path too"));
+    }
+    // A follower need not have the right to read objects, so an unreadable base is no error.
+    let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
+    if arguments.recipient.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
+        let why = format!("{folder} holds an encrypted archive. Specify --recipient, or follow into a new path");
+        return Err(CommandError::new(Exit::Usage, why));
     }
     if let Location::Local(directory) = folder {
         remove_unlocked_parts(directory, |name| Object::parse(name).is_some());

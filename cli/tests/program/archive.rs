@@ -188,3 +188,13 @@ fn a_graceful_shutdown_stores_the_last_changes() {
     follower.stop(rustix::process::Signal::TERM);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "last");
 }
+
+#[test]
+fn an_encrypted_archive_is_not_continued_in_plaintext() {
+    let (cluster, archive) = start("");
+    fs::create_dir(&archive.target).unwrap();
+    let follow = format!("backup --follow TARGET --recipient {}", age::pq::Identity::generate().to_public());
+    let _follower = Process::start(&mut archive.command(&cluster, &follow));
+    eventually("there is a base", || objects(&archive).any(|(object, _)| matches!(object, Object::Base(_))));
+    archive.expect(&cluster, "backup --follow TARGET", 2, "Specify --recipient");
+}
