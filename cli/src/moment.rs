@@ -6,7 +6,7 @@ use crate::{
 };
 use iosdb_core::{Revision, UnixTime, message::Host, service::Access, units};
 use iosdb_net::clock::unix_ns;
-use iosdb_store::{Operation, OperationReply, Reply, encode_list};
+use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, encode_list};
 use std::{fmt, str::FromStr};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,6 +67,10 @@ fn search(connection: &mut Connection, time: UnixTime) -> Result<(Revision, Revi
             [OperationReply::Number(revision)] => Ok((Revision(revision.cast_unsigned()), answer.revision)),
             _ => Err(invalid),
         },
+        Ok(Reply::Refused(error @ ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
+            let advice = "For older states, get, export, history and revert take --archive";
+            Err(CommandError::new(Exit::NotDone, format!("not done: {error}\n{advice}")))
+        }
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
         _ => Err(invalid),
     }

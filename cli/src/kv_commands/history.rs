@@ -105,7 +105,12 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &History) ->
     let end = read_pages(connection, query, |changes| printer.print(changes))?;
     let is_empty = printer.is_empty;
     if is_empty {
-        notice("no change found");
+        let is_folder = matches!(query.keys, Keys::One([.., b'/']));
+        notice(if is_folder {
+            "no change found; for the keys below this one, add --prefix"
+        } else {
+            "no change found"
+        });
     } else if !end.has_times {
         notice("this cluster records no times and authors yet; to begin: ios cluster upgrade");
     }
