@@ -23,7 +23,7 @@ use crate::{
     exit::{CommandError, Exit},
     moment::{self, Moment},
     options::{Format, Global},
-    output::{columns, data, field, notice},
+    output::{cell, columns, data, notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use bytes::Bytes;
@@ -401,12 +401,12 @@ fn result_text(result: &KeyResult<'_>) -> String {
     match result {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
-        KeyResult::CreatedKey(key) => text(key),
+        KeyResult::CreatedKey(key) => cell(key),
         KeyResult::Exists(metadata) => metadata.is_some().to_string(),
         KeyResult::Count(count) => count.to_string(),
         KeyResult::Swapped => "true".to_owned(),
         KeyResult::NotSwapped(_) => "false".to_owned(),
-        KeyResult::Value(pair) => pair.map_or_else(|| "-".to_owned(), |pair| text(pair.value)),
+        KeyResult::Value(pair) => pair.map_or_else(|| "-".to_owned(), |pair| cell(pair.value)),
     }
 }
 
@@ -491,16 +491,11 @@ fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
 }
 
 fn table(command: &KvCommand, result: &KeyResult<'_>) -> Vec<u8> {
-    let key = || name_and_key(command).1.map_or_else(String::new, text);
+    let key = || name_and_key(command).1.map_or_else(String::new, cell);
     let lines = match result {
-        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), text(found.value), found.metadata)]),
+        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), cell(found.value), found.metadata)]),
         KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
     };
     lines.into_bytes()
-}
-
-/// A key or a value as a cell of a table.
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&field(bytes)).into_owned()
 }

@@ -64,6 +64,11 @@ pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
     escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
 }
 
+/// A key or a value as a cell of a table. Line breaks are escaped in a pipe too, so that the data cannot forge a row.
+pub fn cell(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&field(bytes)).replace('\n', "\\n")
+}
+
 /// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
 pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
     write_stdout(&escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']))
@@ -153,6 +158,11 @@ mod tests {
         let shown = escaped(value.to_string().as_bytes(), &[]);
         assert_eq!(shown, r#""\u001b\u007f\u009b\u202e""#);
         assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
+
+    #[test]
+    fn a_cell_has_one_line() {
+        assert_eq!(cell(b"a\nb"), r"a\nb");
     }
 
     #[test]

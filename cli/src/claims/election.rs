@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{columns, data, field, line, notice},
+    output::{cell, columns, data, field, line, notice},
 };
 use iosdb_store::files::export::insert_bytes;
 use iosdb_store::recipes::Leader;
@@ -16,8 +16,7 @@ pub fn print(global: &Global, name: &[u8], leader: Option<&Leader>) -> Result<Ex
         (_, None) => notice("there is no leader"),
         (Format::Simple, Some(leader)) => data(&[&*field(&leader.value), b"\n"].concat())?,
         (Format::Table | Format::Wide, Some(Leader { fence, value })) => {
-            let text = |bytes| String::from_utf8_lossy(&field(bytes)).into_owned();
-            let row = vec![text(value), text(&fence.key), fence.token.to_string()];
+            let row = vec![cell(value), cell(&fence.key), fence.token.to_string()];
             data(columns(&["VALUE", "KEY", "TOKEN"], &[row]).as_bytes())?;
         }
     }

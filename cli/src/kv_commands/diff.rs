@@ -3,14 +3,13 @@
 use super::{
     arguments::Diff,
     history::{read_pages, time_text, to_json},
-    text,
 };
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
     moment,
     options::{Format, Global},
-    output::{data, line, notice},
+    output::{cell, data, line, notice},
 };
 use iosdb_core::Revision;
 use iosdb_store::{ChangeQuery, Codec, Cursor, ExecutionError, Keys, StampedEvent, encode_list};
@@ -56,7 +55,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Re
         if global.output == Some(Format::Json) {
             line(to_json(&change))?;
         } else {
-            let (key, time) = (text(event.pair.key).replace('\n', "\\n"), time_text(stamp.time));
+            let (key, time) = (cell(event.pair.key), time_text(stamp.time));
             line(format_args!("{verb} {key}  revision {}  {time}  {}", event.revision, stamp.author))?;
             data(changed_lines(old, new).as_bytes())?;
         }
@@ -78,7 +77,7 @@ fn changed_lines(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let tail = old[head..].iter().rev().zip(new[head..].iter().rev()).take_while(|(old, new)| old == new).count();
     let mut lines = String::new();
     for (sign, value) in [('-', old), ('+', new)] {
-        lines.extend(value[head..value.len() - tail].iter().map(|line| format!("{sign} {}\n", text(line))));
+        lines.extend(value[head..value.len() - tail].iter().map(|line| format!("{sign} {}\n", cell(line))));
     }
     lines
 }

@@ -1,12 +1,12 @@
 //! `ios history`: the changes of a key or a prefix, with their times and authors.
 
-use super::{arguments::History, outcome_of, text, watch};
+use super::{arguments::History, outcome_of, watch};
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
     moment,
     options::{Format, Global},
-    output::{aligned, data, notice},
+    output::{aligned, cell, data, notice},
 };
 use iosdb_core::{Revision, UnixTime, service::Access};
 use iosdb_store::{Author, ChangePage, ChangeQuery, Keys, Operation, OperationReply, Stamp, StampedEvent, encode_list};
@@ -141,8 +141,7 @@ fn row(
         1 => "create",
         _ => "update",
     };
-    // Even in a pipe, a value must not forge a row with another author.
-    let [key, mut value] = [event.pair.key, event.pair.value].map(|bytes| text(bytes).replace('\n', "\\n"));
+    let [key, mut value] = [event.pair.key, event.pair.value].map(cell);
     if event.pair.value.len() < value_len as usize {
         value += &format!("... ({value_len} bytes)");
     }

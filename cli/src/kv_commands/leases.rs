@@ -1,11 +1,11 @@
 //! `ios lease`: creates, refreshes, ends and shows leases.
 
-use super::{arguments::LeaseCommand, outcome_of, text, transactions};
+use super::{arguments::LeaseCommand, outcome_of, transactions};
 use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{columns, data, line, notice},
+    output::{cell, columns, data, line, notice},
     signals,
 };
 use iosdb_core::{LeaseId, Span, Time};
@@ -83,7 +83,7 @@ fn print(
                 OperationReply::Granted { lease, ttl } => (&["LEASE", "TTL"], vec![lease.to_string(), ttl.to_string()]),
                 OperationReply::Lease { lease, ttl, left, keys } => {
                     let left = Span::millis(left.0 / 1_000_000).to_string();
-                    let keys: Vec<String> = keys.items().map(text).collect();
+                    let keys: Vec<String> = keys.items().map(cell).collect();
                     (&["LEASE", "TTL", "LEFT", "KEYS"], vec![lease.to_string(), ttl.to_string(), left, keys.join(" ")])
                 }
                 _ => (&["LEASE", "RESULT"], vec![lease.to_string(), "OK".to_owned()]),

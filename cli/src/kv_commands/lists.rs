@@ -2,15 +2,13 @@
 //!
 //! A reply has a bounded size, so these commands paginate, and read all pages at the same revision.
 
-use super::{
-    PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair, text,
-};
+use super::{PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair};
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
     moment::{self, Moment},
     options::{Format, Global},
-    output::{aligned, data, field, line, notice},
+    output::{aligned, cell, data, field, line, notice},
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, service::Access};
@@ -141,7 +139,7 @@ pub(super) fn print_number(
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(number),
         Format::Table | Format::Wide => {
-            let rows = [vec!["PREFIX".to_owned(), name.to_uppercase()], vec![text(prefix), number.to_string()]];
+            let rows = [vec!["PREFIX".to_owned(), name.to_uppercase()], vec![cell(prefix), number.to_string()]];
             data(aligned(&mut [0; 2], &rows).as_bytes())
         }
         Format::Json => {
@@ -196,7 +194,7 @@ impl Listing {
             }
             Format::Table | Format::Wide => {
                 let heading = (!has_started).then(|| PAIR_HEADING.map(str::to_owned).to_vec());
-                let rows = pairs.map(|found| pair(text(found.key), text(found.value), found.metadata));
+                let rows = pairs.map(|found| pair(cell(found.key), cell(found.value), found.metadata));
                 let mut rows: Vec<Vec<String>> = heading.into_iter().chain(rows).collect();
                 if self.keys_only {
                     rows.iter_mut().for_each(|row| _ = row.remove(1));

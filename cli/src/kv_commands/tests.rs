@@ -32,7 +32,7 @@ fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
     let answer = answer_to(&request(command, &value(command).unwrap()).unwrap());
     let printed = print(command, &answer, form).unwrap();
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
-    expected.assert_eq(&format!("{}{notice}exit {}\n", text(&printed.text), printed.exit as u8));
+    expected.assert_eq(&format!("{}{notice}exit {}\n", String::from_utf8_lossy(&printed.text), printed.exit as u8));
 }
 
 /// Lists all keys in two pages, and checks the output.
@@ -45,7 +45,7 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
         let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("expected a list") };
         listing.page(found.pairs.items())
     });
-    expected.assert_eq(&text(&[pages.concat(), listing.end(false, Revision(3))].concat()));
+    expected.assert_eq(&String::from_utf8_lossy(&[pages.concat(), listing.end(false, Revision(3))].concat()));
 }
 
 fn get(key: &str) -> KvCommand {

@@ -1,11 +1,11 @@
 //! `ios watch`: prints changes as they happen, or runs a command after them.
 
-use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata, text};
+use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata};
 use crate::{
     connection::{Connection, check_ports, endpoints},
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{aligned, data, field, notice},
+    output::{aligned, cell, data, field, notice},
     signals,
 };
 use bytes::Bytes;
@@ -147,7 +147,7 @@ impl Printer {
             Format::Table | Format::Wide => {
                 let heading = self.widths.is_none().then(|| ["REVISION", "EVENT", "KEY", "VALUE"].map(str::to_owned));
                 let rows = events.iter().map(|Event { revision, pair, deleted, .. }| {
-                    [revision.to_string(), event_name(*deleted).to_owned(), text(pair.key), text(pair.value)]
+                    [revision.to_string(), event_name(*deleted).to_owned(), cell(pair.key), cell(pair.value)]
                 });
                 let rows: Vec<Vec<String>> = heading.into_iter().chain(rows).map(Vec::from).collect();
                 aligned(self.widths.get_or_insert([0; 4]), &rows).into_bytes()

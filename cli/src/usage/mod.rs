@@ -8,7 +8,7 @@ mod top;
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global, span},
-    output::{columns, field},
+    output::{self, columns},
 };
 use clap::Subcommand;
 use iosdb_core::Span;
@@ -83,7 +83,7 @@ fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize
 fn cell(bytes: impl AsRef<[u8]>) -> String {
     match bytes.as_ref() {
         b"" => "-".to_owned(),
-        bytes => String::from_utf8_lossy(&field(bytes)).into_owned(),
+        bytes => output::cell(bytes),
     }
 }
 

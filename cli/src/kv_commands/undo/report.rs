@@ -2,9 +2,9 @@
 
 use crate::{
     exit::{CommandError, Exit},
-    kv_commands::{arguments::UndoOptions, insert_bytes, text},
+    kv_commands::{arguments::UndoOptions, insert_bytes},
     options::{Format, Global},
-    output::{data, line, notice},
+    output::{cell, data, line, notice},
 };
 use indicatif::ProgressBar;
 use iosdb_core::Revision;
@@ -118,8 +118,8 @@ impl Report {
             return format!("{}\n", Value::Object(object));
         }
         match action.obstacle() {
-            Some(why) => format!("leave    {}: {why}\n", text(key)),
-            None => format!("{:<8} {}: {} -> {}\n", action.name(), text(key), excerpt(replaced), excerpt(wanted)),
+            Some(why) => format!("leave    {}: {why}\n", cell(key)),
+            None => format!("{:<8} {}: {} -> {}\n", action.name(), cell(key), excerpt(replaced), excerpt(wanted)),
         }
     }
 }
