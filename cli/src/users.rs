@@ -406,7 +406,7 @@ impl Session<'_> {
         match self.ask(request) {
             Err(error) if error.message.contains(NEEDS_UPGRADE) => {
                 cluster::edit(self.global, &Edit { level: USERS_LEVEL, ..Edit::default() }, false)?;
-                notice(format_args!("the cluster has level {USERS_LEVEL} now, which users need"));
+                notice(format_args!("the cluster supports users now (level {USERS_LEVEL})"));
                 // Read barrier: wait until the answering member has applied the new level.
                 self.ask(AuthRequest::Status).and_then(|_| self.ask(request))
             }
