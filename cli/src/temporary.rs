@@ -56,8 +56,8 @@ fn remove(path: &Path) {
     }
 }
 
-/// For commands that run as a service: from now on, reload signals are ignored, and a stop signal calls `on_stop`, which
-/// must lead to [`remove_and_exit`]. Call this before creating the first [`TemporaryPath`].
+/// For commands that run as a service: from now on, reload signals are ignored, and a stop signal calls `on_stop`,
+/// which must lead to [`remove_and_exit`]. Call this before creating the first [`TemporaryPath`].
 pub fn survive_reloads(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;

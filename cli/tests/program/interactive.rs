@@ -437,7 +437,7 @@ fn a_command_transfers_the_leadership() {
         "{reported:?}"
     );
     let logs_caller =
-        |line: &str| ["administration requested", "127.0.0.1:", "(ios "].iter().all(|part| line.contains(part));
+        |line: &str| ["administration requested", "127.0.0.1:", "(ios)"].iter().all(|part| line.contains(part));
     eventually("the log identifies the caller", || cluster.log(old).lines().any(logs_caller));
     let reported = transfer(&["--to", "9"]);
     assert!(reported.0.contains("n9 is not a member") && reported.1 == Some(4), "{reported:?}");

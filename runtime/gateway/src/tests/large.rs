@@ -292,7 +292,7 @@ fn the_writes_of_an_undo_need_room_like_a_large_request() {
     let mut world = world_with(1, 10_000);
     put(&mut world, "k00", 1);
     world.store.set_level(INSIGHT_LEVEL);
-    world.set_limits(Limits { request_memory_max: 25_000, ..Limits::default() });
+    world.reconnect_with(Limits { request_memory_max: 25_000, ..Limits::default() });
     let mut calls = [(); 4].map(|()| world.open("/iospb.Undo/Undo", &[]));
     calls.iter_mut().for_each(|call| call.send(&UndoRequest { revision: 3, ..Default::default() }));
     let restored = calls.each_mut().map(|call| call.next::<UndoResponse>(&mut world).map(|it| it.restored));
