@@ -141,7 +141,7 @@ pub struct LastBackup {
 /// either. A cluster with older members has neither, so old and new programs read the reports of each other during an
 /// upgrade.
 pub mod extended_report {
-    use super::{Deserialize, LastBackup, Report, Serialize, UnixTime};
+    use super::{Deserialize, Report, Serialize};
     use core::borrow::Borrow;
     use serde::{Deserializer, Serializer};
 
@@ -153,21 +153,26 @@ pub mod extended_report {
         let report: &Report = report.borrow();
         match (report.usage.backup, report.host.future_time) {
             (None, None) => report.serialize(serializer),
-            extension => (report, extension).serialize(serializer),
+            extension => (report, 1_u8, extension).serialize(serializer),
         }
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>, R: From<Report>>(deserializer: D) -> Result<R, D::Error> {
-        let (mut report, Extension(extension)): (Report, _) = Deserialize::deserialize(deserializer)?;
-        (report.usage.backup, report.host.future_time) = extension;
+        let (mut report, Tail(is_extended), Tail(extension)): (Report, _, _) = Deserialize::deserialize(deserializer)?;
+        match (is_extended, extension) {
+            (None, _) => {}
+            (Some(1_u8), Some(extension)) => (report.usage.backup, report.host.future_time) = extension,
+            _ => return Err(serde::de::Error::custom("invalid extension of a report")),
+        }
         Ok(report.into())
     }
 
-    struct Extension((Option<LastBackup>, Option<UnixTime>));
+    /// A field that is `None` if it cannot be read, for example because the message has ended.
+    struct Tail<T>(Option<T>);
 
-    impl<'de> Deserialize<'de> for Extension {
+    impl<'de, T: Deserialize<'de>> Deserialize<'de> for Tail<T> {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            Ok(Self(Deserialize::deserialize(deserializer).unwrap_or_default()))
+            Ok(Self(T::deserialize(deserializer).ok()))
         }
     }
 }
