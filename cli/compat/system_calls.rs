@@ -124,6 +124,12 @@ fn doctor_finds_a_wrong_clock() {
     eventually("every member knows the leader", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
     });
+    if cluster.leader() == 1 {
+        cluster.ios(&["transfer", "--to", "0"]);
+        eventually("every member knows the new leader", || {
+            (0..3).all(|id| cluster.status(id).and_then(|status| status.leader).is_some_and(|leader| leader.0 == 0))
+        });
+    }
     let found = findings(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
     // Once that member has led, the history has its time.
