@@ -28,7 +28,7 @@ pub struct Backup {
     /// Keep running and store every change, so that `ios restore --at` can go back to any moment
     #[arg(long, conflicts_with_all = ["stale", "keep"])]
     pub follow: bool,
-    /// With --follow: delete what is not needed to go back this far, such as 7d
+    /// With --follow: delete the files not needed to go back this far, such as 7d
     #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
     pub keep_for: Option<Span>,
     /// With --follow: store new changes at this interval, by default 2s

@@ -77,7 +77,7 @@ impl<S: Service> EventLoop<S> {
         !self.questions.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
     }
 
-    /// Asks, answers and finishes what is due. Messages and responses join the outputs of the node.
+    /// Starts, answers and finishes the due surveys. Messages and responses join the outputs of the node.
     pub(super) fn advance_surveys(&mut self, now: Time) {
         if self.overview.is_due(now) {
             self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());

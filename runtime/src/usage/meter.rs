@@ -30,7 +30,7 @@ const FOLLOWED_MAX: usize = 16_384;
 /// A request gets no response if its client disconnects. It is forgotten after this time.
 const FOLLOW_TIMEOUT: Span = Span::secs(15);
 
-/// What is kept of a request.
+/// The recorded details of a request.
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) caller: Caller,
