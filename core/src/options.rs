@@ -292,7 +292,7 @@ impl Options {
             (
                 "journal.segment_bytes",
                 self.journal.segment_bytes >= crate::journal::segment_bytes_min(self.journal.segment_records),
-                "must be large enough for header, id table and one record of the largest size",
+                "must be large enough for header, id table and 4 KiB of records",
             ),
             ("journal.segment_bytes", self.journal.segment_bytes <= 4 << 30, "must be at most 4 GiB"),
             (

@@ -275,7 +275,7 @@ fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
             EventKind::Receives(kind) => kind != MessageKind::Request,
             _ => false,
         };
-        require(between_members, || "only messages between members have a member at the other end".into())?;
+        require(between_members, || "to= and from= apply only to messages between members".into())?;
     }
     if let EventKind::Sends(MessageKind::Request) | EventKind::Receives(MessageKind::Response) = trigger.event {
         return Err("members receive Requests and send Responses, not the other way round".into());

@@ -280,14 +280,11 @@ fn contradictory_settings_are_refused_at_their_line() {
     );
     refused(
         "cluster lease=100ms/500ppm\nat 1ms jump n0 2s",
-        "line 3: the error of a clock that jumps exceeds the bound of every lease: this needs lease=off",
+        "line 3: leases assume that clocks do not jump, so a jump needs lease=off",
     );
     refused("at 1ms cut c0>c1", "line 2: clients have no links to each other, so there is no c0>c1");
     refused("when n0 leads nth=0 heal", "line 2: nth is counted from 1");
-    refused(
-        "when n0 sends Response to=n1 heal",
-        "line 2: only messages between members have a member at the other end",
-    );
+    refused("when n0 sends Response to=n1 heal", "line 2: to= and from= apply only to messages between members");
     refused(
         "when n0 sends Request heal",
         "line 2: members receive Requests and send Responses, not the other way round",

@@ -50,7 +50,7 @@ impl Jump {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         // A lease assumes that the rate error of clocks is bounded, and that clocks do not jump.
         check::require(scenario.cluster.lease.is_none(), || {
-            "the error of a clock that jumps exceeds the bound of every lease: this needs lease=off".into()
+            "leases assume that clocks do not jump, so a jump needs lease=off".into()
         })
     }
 }
