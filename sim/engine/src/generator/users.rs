@@ -5,7 +5,7 @@ use crate::scenario::{
     Condition, Line, Scenario,
     faults::{Reconfigure, Retry, Settings},
 };
-use iosdb_core::{Epoch, Span, Time, USERS_LEVEL};
+use iosdb_core::{Epoch, Limits, Span, Time, USERS_LEVEL};
 
 /// Enables users in a third of the scenarios in which several clients can send random requests or etcd calls.
 pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
@@ -18,6 +18,12 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         workload.random_clients = workload.random_clients.max(cluster.clients.min(3));
     }
     workload.watches = workload.watches.max(1);
+    let sessions = &mut cluster.options.limits.sessions;
+    if *sessions < Limits::DEFAULT.sessions {
+        // Clients keep their sessions alive, so a lowered limit must have room for all of them. A user gets another
+        // session only while it holds fewer than are free, and all clients may have the same user.
+        *sessions = 2 * *sessions - 1;
+    }
     cluster.restored |= draw.one_in(4);
     skip_restore_if_faults_target_indexes(scenario);
     if !scenario.cluster.restored {
@@ -25,5 +31,18 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         let settings = Settings { values: Vec::new(), level: Some(USERS_LEVEL) };
         let action = Reconfigure { retry: Retry { until: Epoch(1), every }, settings }.into();
         scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::generator::{Profile, generate};
+
+    /// This seed once had six sessions for six clients. The last client never got one, and `liveness` failed.
+    #[test]
+    fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
+        let scenario = generate(Profile::Swarm, 169_959_274_438);
+        assert!(scenario.workload.users);
+        assert_eq!((scenario.cluster.clients, scenario.cluster.options.limits.sessions), (6, 11));
     }
 }
