@@ -130,7 +130,7 @@ pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{UnsealedDisk, seal};
-pub use segment::segment_bytes_min;
+pub use segment::{id_table_end, segment_bytes_min};
 pub use snapshot::{BlockRead, checksum};
 
 use crate::{

@@ -30,6 +30,14 @@ pub fn segment_bytes_min(records: u32) -> u64 {
     data_offset(records) + BLOCK_BYTES as u64
 }
 
+/// The offset at which the id table ends in a file that starts with `head`. `None` if the file is not a segment.
+pub fn id_table_end(head: &[u8]) -> Option<u64> {
+    match SegmentHeader::decode(head.get(..BLOCK_BYTES)?) {
+        Block::Good(header) => Some(header.data_offset()),
+        Block::OtherVersion(_) | Block::Bad => None,
+    }
+}
+
 /// Offset of the data area in a segment with room for `records` records.
 pub(super) fn data_offset(records: u32) -> u64 {
     TABLE_OFFSET + (u64::from(records) * SLOT_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
-use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, message::Storage};
+use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, journal::id_table_end, message::Storage};
 use iosdb_net::clock::Clock;
 use rustix::fs::{OFlags, fstat};
 use std::{
@@ -30,8 +30,11 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 /// make later syncs faster, because those syncs need not change the file's extents. But on a disk that exceeds this
 /// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
-/// If the average group commit is larger than this, a new file is only allocated. Zeroing would write the whole log
-/// twice, to save each sync a metadata update of about this size.
+/// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing would
+/// write the whole log twice, to save each sync a metadata update of about this size.
+///
+/// The id table is zeroed even then. Otherwise the file has two unwritten stretches, and its extents no longer fit into
+/// the inode of ext4. Each sync would write one more block.
 const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
 /// The moving average of the size of group commits covers about this many of them.
 const AVERAGED_COMMITS: usize = 64;
@@ -205,22 +208,32 @@ impl Files {
         // durable on its own would take much longer.
         file.write_all(head)?;
         let mut clock = Clock::default();
-        self.write_zeros(&mut file, head.len() as u64..size, || clock.now())?;
+        let table_end = id_table_end(head).unwrap_or(0);
+        self.write_zeros(&mut file, head.len() as u64..size, table_end, || clock.now())?;
         self.persistence.sync_with_length(&file)?;
         self.sync_directory(id)
     }
 
-    /// Makes `range` read as zeros. The range starts at the current position of `file`.
-    fn write_zeros(&self, file: &mut File, mut range: Range<u64>, mut clock: impl FnMut() -> Time) -> io::Result<()> {
+    /// Makes `range` read as zeros. The range starts at the current position of `file`. `table_end` is the offset at
+    /// which the id table ends.
+    fn write_zeros(
+        &self,
+        file: &mut File,
+        mut range: Range<u64>,
+        table_end: u64,
+        mut clock: impl FnMut() -> Time,
+    ) -> io::Result<()> {
         let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(range.end as usize)];
         let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
         let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
         while !range.is_empty() {
-            let piece_start = clock();
-            if (has_large_commits || piece_start.since(start) > ZEROING_TIMEOUT) && allocate_zeros(file, &range)? {
+            let (piece_start, is_in_table) = (clock(), range.start < table_end);
+            let is_late = piece_start.since(start) > ZEROING_TIMEOUT;
+            if (is_late || has_large_commits && !is_in_table) && allocate_zeros(file, &range)? {
                 break;
             }
-            let piece = piece_max.min((range.end - range.start) as usize);
+            let end = if is_in_table { table_end.min(range.end) } else { range.end };
+            let piece = piece_max.min((end - range.start) as usize);
             zeros[..piece].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;

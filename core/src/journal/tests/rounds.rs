@@ -1,7 +1,7 @@
 //! Tests of when the journal writes: rounds (group commits), seals, idle times, and segments created in advance.
 
 use super::*;
-use crate::journal::{DurabilityTracker, Fact, extents, facts};
+use crate::journal::{DurabilityTracker, Fact, extents, facts, id_table_end};
 
 /// For each pending operation, its file and the number of pieces that it writes. The creation of a file counts as 0.
 fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
@@ -105,6 +105,13 @@ fn the_next_segment_is_created_when_the_current_one_is_half_full() {
     harness.step();
     assert_eq!(pending_writes(&harness), [(FileId::Segment(2), 0)]);
     assert_eq!(harness.journal.waiting_since(), None);
+}
+
+#[test]
+fn the_head_of_a_segment_tells_where_its_id_table_ends() {
+    let harness = Harness::open_until_ready(Disk::formatted(), &options(100, 64 << 10));
+    let table_end = |file| id_table_end(&harness.disk.files[&file]);
+    assert_eq!((table_end(FileId::Segment(1)), table_end(FileId::Identity)), (Some(6 * 4096), None));
 }
 
 /// Snapshots seldom align with segment boundaries, so no file is freed for a while, and then two are freed at once.

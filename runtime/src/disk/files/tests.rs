@@ -261,14 +261,15 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
         clock_reads += 1;
         Time::ZERO + Span::millis(200 * clock_reads)
     };
-    files.write_zeros(&mut file, 0..4 << 20, slow_clock).unwrap();
+    files.write_zeros(&mut file, 0..4 << 20, 1 << 20, slow_clock).unwrap();
     assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
     // The clock is read twice for each piece, and all pieces have the smallest size.
     assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }
 
 #[test]
-fn zeros_are_written_only_while_group_commits_are_small() {
+fn only_the_id_table_is_zeroed_while_group_commits_are_large() {
+    const TABLE_END: u64 = 100 << 10;
     let (root, files) = fixture();
     assert_eq!(
         files.perform(&DiskAction::Create { file: SEGMENT, size: 1 << 20, head: Bytes::new() }),
@@ -281,8 +282,8 @@ fn zeros_are_written_only_while_group_commits_are_small() {
         fs::write(&path, vec![7; 1 << 20]).unwrap();
         let mut file = File::options().write(true).open(&path).unwrap();
         let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-        files.write_zeros(&mut file, 0..2 << 20, || Time::ZERO).unwrap();
+        files.write_zeros(&mut file, 0..2 << 20, TABLE_END, || Time::ZERO).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 2 << 20]);
-        assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { 0 } else { 2 << 20 });
+        assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { TABLE_END } else { 2 << 20 });
     }
 }
