@@ -350,7 +350,10 @@ impl Files {
         if self.persistence != Persistence::Direct || is_direct_io_refused {
             return Ok(OpenFile { file, direct: None, inode });
         }
-        let direct = DirectFile::open(&self.folder, id);
+        let direct = match DirectFile::open(&self.folder, id) {
+            Err(error) if is_shortage(&error) => return Err(error),
+            direct => direct,
+        };
         if let Err(error) = &direct {
             self.health.state().is_direct_io_refused = true;
             tracing::warn!(
