@@ -82,14 +82,15 @@ oracles! {
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock",
-    /// An undo writes only the earlier state of the keys that it takes back, never overwrites a newer change, and
-    /// reports truly which keys it has written.
+    /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
+    /// correctly which keys it has written.
     Undo = "undo",
     /// Every reply of the store, every refusal for its quota or an alarm, and the state of every member agree with a
     /// naive model that executes the same log.
     Model = "model",
-    /// Nothing is executed, read or delivered without the right at that point of the log, and nothing is denied with
-    /// it. A session and a lease serve only their owner, and a token is valid at every member.
+    /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
+    /// caller that has the right is never denied. A session and a lease serve only their owner, and a token is valid at
+    /// every member.
     Rights = "rights",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
@@ -103,8 +104,9 @@ oracles! {
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",
-    /// A waiting client learns of the event that it awaits within one or two election timeouts: a watch, a claim
-    /// whose turn has come, an observer of an election, the users of an expired lease, an operator with a change.
+    /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
+    /// watch, a claim whose turn has come, an observer of an election, the users of an expired lease, and an operator
+    /// who has requested a change.
     Wakeup = "wakeup",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
@@ -129,7 +131,7 @@ oracles! {
     /// A leader accepts exactly the changes after which the cluster is available. A refused change has no effect, and
     /// a change that is shown as done needs no removed disk.
     Change = "change",
-    /// A member with a wrong state stops soon after the next comparison of the states, and no other member stops.
+    /// A member with a wrong state stops soon after members next compare their state hashes, and no other member stops.
     Divergence = "divergence",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",

@@ -1,8 +1,8 @@
 //! Breadth-first search over all states of a cluster.
 //!
-//! The states at each depth are divided among threads. The threads only read the tables. Missing entries are computed
-//! between the parallel passes, and inserted in a fixed order. So the result does not depend on the number of threads,
-//! and a violation is reached by a shortest path.
+//! The states at each depth are divided among threads. The threads read the tables, but never write them. Missing
+//! entries are computed between the parallel passes, and inserted in a fixed order. So the result does not depend on
+//! the number of threads, and a violation is reached by a shortest path.
 //!
 //! A *step of a member* is one event in one state of that member; the tables hold its results. A *step of the cluster*
 //! is an edge of the search: one step of a member, or for a crash one step of every member.
@@ -29,7 +29,7 @@ use std::{
 const STATES_PER_BLOCK: usize = 1 << 16;
 /// The number of member steps that are computed together. It is limited because their results are large.
 const STEPS_PER_CHUNK: usize = 1 << 12;
-/// Limit on the number of merged members that are kept as samples for a later comparison.
+/// Limit on the number of samples in `Search::merged_samples`, which [`Search::check`] compares.
 const MERGED_SAMPLES_MAX: usize = 400;
 
 /// A state of the cluster. The member states and the pool of sent messages are stored as their ids in [`Tables`].
@@ -145,7 +145,7 @@ pub struct Search {
     /// Kinds of messages that are never pruned.
     pub unprunable_kinds: BTreeSet<MessageKind>,
     pruned: Table<()>,
-    /// Samples of merged member states, each with the id of the state that it was merged into.
+    /// Samples of member states that were merged into an equivalent known state, each with the id of that known state.
     merged_samples: Vec<(u32, ExploredMember)>,
 }
 
@@ -389,8 +389,8 @@ impl Search {
     }
 
     /// The read that a client can send to `reader`, if any. A read cannot be stale at a member that has executed
-    /// everything. Such a read is explored only if another read may follow, because the later read might wrongly share
-    /// the earlier read's confirmation.
+    /// everything that any member has executed. A read at such a member is explored only if another read may follow,
+    /// because the later read might wrongly share the earlier read's confirmation.
     fn read_event(&self, members: &[u32; MEMBERS_MAX], reader: &MemberSummary) -> Option<EventCode> {
         let reads: u8 = self.summaries(members).map(|summary| summary.reads).sum();
         let reads_left = self.setup.reads.checked_sub(reads + 1)?;

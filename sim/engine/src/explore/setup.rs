@@ -67,9 +67,9 @@ impl fmt::Display for Setup {
 
 impl Setup {
     /// The set-ups that together cover every order in which `bounds.views` elections can happen. Symmetry reduction
-    /// ignores the names of members: the first candidate is n0, the next new one n1, and so on. No behaviour is missed
-    /// as long as the views have different rounds. Two views of the same round are ordered by member name, so such
-    /// cases get their own set-up.
+    /// ignores the names of members: the first member that campaigns is n0, the second is n1, and so on. No behaviour
+    /// is missed as long as the views have different rounds. Two views of the same round are ordered by member name, so
+    /// such cases get their own set-up.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup =

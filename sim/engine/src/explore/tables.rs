@@ -21,7 +21,8 @@ use std::{
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Fetch requests with this sequence number or a higher one are dropped. Otherwise the state space would be infinite,
-/// because each request has a new number. Fetches of later epochs have far higher numbers.
+/// because each request has a new number. Fetches in epochs after the first have far higher numbers, so they are all
+/// dropped.
 pub const FETCHES_MAX: u64 = 4;
 
 /// A map from hashes or packed keys to values. Nothing depends on its iteration order.
@@ -376,7 +377,8 @@ pub fn pool_hash(messages: &[u32]) -> u64 {
 }
 
 impl Message {
-    /// The message as the search schedules it; `None` if it is delivered at once, or dropped.
+    /// The message as the search schedules it; `None` if the search never schedules it, because it is delivered at once
+    /// or dropped.
     pub fn explored(sender: &ExploredMember, (to, mut message): Sent) -> Option<Self> {
         let is_explored = match &mut message {
             PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatAck { .. } if sender.has_readers => true,

@@ -151,8 +151,8 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// Makes a member learn late that its epoch has ended. In the first epoch every member is a phase 1 quorum, so a
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
-/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this situation. If so,
-/// the caller should make sure that epoch 1 starts with the change planned here.
+/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this situation. If so, the
+/// caller should not plan a retried change, which could start epoch 1 before the change planned here does.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)

@@ -67,8 +67,8 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         if substream.one_in(4) { substream.log_uniform(1 << 10, 1 << 14) } else { options.length_bytes };
     options.snapshot_block = draw.log_uniform(64, 1024) as u32;
     if options.length < 64 {
-        // With such a short log, a snapshot of many blocks would be outdated in transit. Its transfer would restart
-        // for ever.
+        // With such a short log, a snapshot of many blocks would be outdated before it arrives, so the transfer would
+        // restart for ever.
         options.snapshot_block = options.snapshot_block.max(512);
     }
     let journal = &mut options.journal;

@@ -52,7 +52,7 @@ fn change_settings(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
     add(scenario, at, Change { node: Target::Leader, settings });
 }
 
-/// Removes a member, or brings back the members that an earlier group has removed.
+/// Removes a member, or brings back the members that an earlier group of procedures has removed.
 fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let has_removal = scenario.plan.iter().any(|line| matches!(line.action, Action::Members(_)));

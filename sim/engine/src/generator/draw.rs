@@ -49,7 +49,7 @@ pub(crate) enum Substream {
     Upgrades,
     /// Whether resources are limited, and how.
     Overload,
-    /// What the lockers (clients that run a recipe such as a lock) claim, and who observes them.
+    /// The kind of claim for which lockers compete (such as a lock or an election), and the number of observers.
     Claims,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,

@@ -28,7 +28,7 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let mut duration = draw.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
     if draw.coin() && scenario.cluster.nodes > 1 {
         lease_attack(draw, scenario, worst_ppm);
-        // A lease matters most if it ends just at the election timeout of the other members.
+        // The attack is most dangerous if the lease ends just when the election timers of the other members fire.
         if draw.coin() {
             duration = round_to_two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
@@ -44,9 +44,9 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// An attack on the lease. Each new leader gets a slow clock while all others run fast, and is later cut off. Clients
-/// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the peers
-/// restart at that moment and forget the leases they granted. Meanwhile a member that lost contact with the leader
-/// earlier is waiting for the votes of those peers.
+/// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the
+/// leader's peers restart at the moment of the cut, and forget the leases they granted. Meanwhile a member that lost
+/// contact with the leader earlier is waiting for the votes of those peers.
 fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;

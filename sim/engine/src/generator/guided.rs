@@ -34,13 +34,13 @@ struct CorpusEntry {
 }
 
 /// Runs a campaign, and replaces the scenario's plan and possibly its seed. The new plan is the first that violates a
-/// property. If there is none, it is the last that reached a new state.
+/// property. If no plan does, the new plan is the last one that reached a new state.
 pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
     *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }
 
-/// Runs a campaign. `known` are the states reached before; new ones are added. `fresh_plan_percent` is the percentage
-/// of runs that start with new random faults instead of a kept plan.
+/// Runs a campaign. `known` holds the states reached before, and the campaign adds the new states to it.
+/// `fresh_plan_percent` is the percentage of runs that start with new random faults instead of a kept plan.
 fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &mut BTreeSet<u64>) -> Scenario {
     let mut world = World::default();
     let mut corpus: Vec<CorpusEntry> = Vec::new();

@@ -33,8 +33,8 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action: action.into() });
 }
 
-/// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to it during its repair,
-/// which takes long because its peers' replies are delayed.
+/// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member during
+/// its repair, which takes long because its peers' replies are delayed.
 fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);

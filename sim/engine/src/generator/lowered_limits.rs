@@ -22,7 +22,8 @@ const FEW_OPERATIONS_MAX: u32 = 32;
 /// An upper bound on the gateway inbox bytes that an etcd client needs to resume all its watches.
 const RESUME_BYTES_MAX: u64 = 460;
 
-/// With probability one half, lowers each limit that the scenario can afford. The rest of the scenario must be final.
+/// Lowers limits, each with probability one half, unless the low value would stall this scenario or fail its checks.
+/// The rest of the scenario must be final.
 pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let configurations = scenario.configurations().expect("every planned change is valid");
     if configurations.len() == 1 && scenario.cluster.spares == 0 && draw.coin() {
@@ -74,7 +75,8 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
 /// Some limits are reached only if another limit is low too.
 fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, gateway_limits, .. }: &mut Cluster) {
     if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
-        // Otherwise promises omit hardly any batch, and a candidate fetches the other batches before it needs them.
+        // Unless these two limits are low too, promises omit hardly any batch, and a candidate fetches the omitted
+        // batches before it needs them.
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
@@ -145,8 +147,9 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Two backups read the leader's snapshot at the same time. Each inspection starts a backup, and the first backup only
-/// causes the snapshot. The leader is isolated meanwhile, so that no new entry makes the snapshot too old.
+/// Two backups read the leader's snapshot at the same time. Each of the three inspections starts a backup. The first
+/// backup serves only to make the leader take the snapshot. The leader is isolated meanwhile, so that no new entry
+/// makes the snapshot too old.
 fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let at = draw.uniform_nanos(run / 2, run * 3 / 4);
@@ -179,8 +182,8 @@ fn remove_snapshots(options: &mut Options) {
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Leaves the limits of the store to random requests or random etcd calls, which tolerate shortened and refused
-/// replies. All other operations write one short value.
+/// Makes sure that only random requests or random etcd calls reach the limits of the store, because they tolerate
+/// shortened replies and refusals. All other operations write one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 {

@@ -97,7 +97,8 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut substream, &mut scenario);
             }
-            // After a load, the bounds of the oracles of progress depend on the backlog, not on election timeouts.
+            // A run with a `load` fault gets no calm stretch: after the load, the time bounds of the progress oracles
+            // depend on the backlog, not on election timeouts.
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
             // Also skip runs with users, where a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
@@ -359,11 +360,11 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
 
 /// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
 /// so just over a third of all seeds commit one to three changes. Changes are drawn last, because they must be
-/// compatible with the rest of the scenario. About a third of the remaining seeds with faults overlap changes,
-/// transfers and repairs.
+/// compatible with the rest of the scenario. Of the remaining seeds with faults, about a third get changes, transfers
+/// and repairs that overlap in time.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
-    // Slightly more than half, because most dedicated overload seeds have no change.
+    // The share is slightly above half, to make up for the seeds built by `overloaded`, most of which have no change.
     if draw.range(1, 16) <= 9 {
         changes(&mut draw, scenario, calm);
     } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && draw.one_in(3) {

@@ -75,8 +75,8 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     }
     resources(draw, scale, &mut scenario);
     if scenario.cluster.options.participant == Participant::Forward {
-        // If values exceed a third of the capacity, a leader has only one value in flight. Its link then idles while
-        // the acceptance waits behind forwarded writes, and goodput falls to a third.
+        // If values exceed a third of the capacity, a leader has only one value in flight. The leader's link then idles
+        // while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
         scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
     }
     let begin = timeout.times(draw.range(5, 6));

@@ -128,8 +128,8 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
-/// leader, and learns the next leader's decisions from its peers. If it is a stable member, it blocks every leader, so
-/// liveness is not checked in that case.
+/// leader, and learns the next leader's decisions from its peers. If the lagging member is stable, it blocks every
+/// leader, so liveness is not checked in that case.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -159,9 +159,9 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. Its
-/// promise is above the leader's view. So the leader moves to a higher view, after many heartbeat rounds and while
-/// reads are pending.
+/// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. By
+/// then another member leads, in a view below the candidate's promise. So the leader moves to a higher view, after many
+/// heartbeat rounds and while reads are pending.
 fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     long_timeouts(draw, scenario);
     let timeout = scenario.cluster.options.election_timeout;

@@ -20,7 +20,7 @@ pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Members lose records one after the other, each twice or more, while another member is cut off.
+/// Members take turns losing records, two to eight times in total, while another member is cut off.
 fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut nodes = scenario.cluster.members();

@@ -66,7 +66,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A set of members that can all fail, because the remaining members contain a quorum of each phase.
+/// A set of members that may all fail at once, because the remaining members contain a quorum of each phase.
 fn non_stable_members(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();

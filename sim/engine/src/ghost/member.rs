@@ -78,8 +78,9 @@ pub struct Volatile {
     pub closing_sessions: BTreeMap<(ConnectionId, u64), SessionId>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
-    /// The member confirmed all reads from before this event as leader of an earlier view. The answers to these
-    /// reads may be sent late, because an answer waits until its client has received earlier answers.
+    /// An event number. As the leader of an earlier view, the member confirmed all reads that arrived before this
+    /// event. The answers to these reads may be sent late, because an answer waits until its client has received
+    /// earlier answers.
     pub reads_confirmed_before: u64,
     /// An event number, not an index: the latest read index from a leader covers all reads that arrived before
     /// this event.
@@ -368,8 +369,8 @@ impl DurableEntry {
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
             // or as a record of which only the id is readable. The code below checks that the reported view is not
-            // lower than that of the durable acceptance. This check used to reject a report with only the id;
-            // see `scenarios/commit-lost-after-its-batch-rotted.ios`.
+            // lower than that of the durable acceptance. This function used to reject a report with only the id; see
+            // `scenarios/commit-lost-after-its-batch-rotted.ios`.
             let is_reported = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_reported) {
                 return false;

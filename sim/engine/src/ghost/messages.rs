@@ -344,7 +344,8 @@ impl Ghost {
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
                 self.checks.count(Oracle::Once);
-                // Once the sessions have no room for long replies, a repeated request gets the brief form.
+                // Once the session table has no room to cache long replies, a repeated request gets the brief form of
+                // its reply, which is not compared.
                 let reply_hash = (!matches!(Reply::decode(payload), Ok(Reply::Brief(_)))).then(|| xxh3_64(payload));
                 let Some(effect) = self.effects.get_mut(&(*session, *sequence)) else {
                     return Err((
@@ -439,8 +440,8 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a participant read; only {reported} reported their last index")))
     }
 
-    /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. It was still the
-    /// leader when the read arrived if a phase 2 quorum acknowledged the leader afterwards, or if the leader held a
+    /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. Either of two facts
+    /// proves that it still led when the read arrived: a phase 2 quorum acknowledged it after the arrival, or it held a
     /// lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
@@ -462,7 +463,8 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
-    /// The number of the latest event at or after which a phase 2 quorum has acknowledged `node` in `view`.
+    /// The highest event number such that every member of some phase 2 quorum has acknowledged `node` in `view` at that
+    /// event or later.
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
         let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),

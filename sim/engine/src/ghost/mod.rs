@@ -3,7 +3,8 @@
 //! The ghost sees the messages that leave a node ([`messages`]), the durable contents of its disk, and its trace events
 //! ([`notes`]). From durable acceptances alone it computes which batches are *chosen* ([`log`]). From those and from
 //! each member's durable promises ([`member`]) it decides whether a node's action is allowed ([`rules`], [`loss`],
-//! [`time`]). It never looks inside a node, so a node that is wrong about its own state cannot mislead it.
+//! [`time`]). The ghost never looks inside a node, so a node that is wrong about its own state cannot mislead the
+//! ghost.
 //!
 //! Every event costs a few comparisons and at most one look-up; only promises and restarts iterate over entries. Only
 //! the first violation is kept, because later ones follow from it.
@@ -148,7 +149,8 @@ impl Ghost {
         }
     }
 
-    /// Turns the oracle `refinement` on, before the first event. If it is alone, no other oracle reports a violation.
+    /// Turns the oracle `refinement` on, before the first event. If `is_alone` is set, no other oracle reports a
+    /// violation.
     pub fn check_refinement(&mut self, configuration: &Configuration, is_alone: bool) {
         (self.mapping, self.checks_only_refinement) = (Some(Box::new(Mapping::new(configuration))), is_alone);
     }

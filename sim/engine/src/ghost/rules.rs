@@ -53,7 +53,8 @@ impl Ghost {
         let member = &self.members[usize::from(node.0)];
         let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
-        // No epoch lists a joined disk that has not yet reported its nonce.
+        // If the epoch lists no disks, or this disk has not announced its nonce yet, the disk votes only if it took
+        // part in the bootstrap. No epoch lists a joined disk before that disk has announced its nonce.
         Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(disk, nonce)| nonce == *disk))
     }
 
@@ -297,7 +298,7 @@ impl Ghost {
         let event_number = self.event_count;
         self.members[usize::from(node.0)].volatile.lease_used_at = Some(event_number);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
-        // If this epoch is over, the read waits for its last index, and is then confirmed again.
+        // If this epoch is over, the read waits for the epoch's last index, and is then confirmed again.
         let has_promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()

@@ -18,8 +18,8 @@ const STAMP_SLACK_NANOS: u64 = 1_000_000;
 pub(super) struct Stamps {
     /// Log time after the highest index executed anywhere.
     log_time: Time,
-    /// The times of the batch at which log time lagged most behind real time. From that batch to any later one, log
-    /// time must not advance by more than the real time that passed.
+    /// The real time and log time of the batch at which log time lagged most behind real time. From that batch to any
+    /// later one, log time must not advance by more than the real time that passed.
     baseline: Option<TimeSample>,
     /// For each view: index and time of the latest stamp. Until the first stamp: the commit index and log time at which
     /// the leader took over.

@@ -106,7 +106,7 @@ pub struct Scenario {
 pub enum Refinement {
     Off,
     On,
-    /// No other oracle reports a violation. A failed assertion ends the run without one.
+    /// No other oracle reports a violation. A failed assertion ends the run, but is not reported as a violation.
     Only,
 }
 

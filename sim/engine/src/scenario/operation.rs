@@ -184,7 +184,7 @@ pub struct Workload {
     pub bank_clients: u8,
     /// The number of clients that send random requests with every operation of the store.
     pub random_clients: u8,
-    /// Whether those clients also take changes back, and list locks.
+    /// Whether the random clients also undo changes and list locks.
     pub undo: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
@@ -231,7 +231,7 @@ pub enum ClaimKind {
     Semaphore(u8),
     /// Only a lease, which excludes nobody.
     Lease,
-    /// A lock that is taken as etcd's `Lock` takes it, with a lease that is kept alive separately.
+    /// A lock that is acquired in the same way as by etcd's `Lock` call, with a lease that is kept alive separately.
     Contender,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! A reduction is kept only if the run then violates the same property ([`Violation::property`]). So a scenario that
 //! loses an entry never shrinks to one that merely times out. Other violations found on the way are saved separately.
-//! Each random decision is a hash of the seed and of what it decides about ([`crate::choice`]), so removing one part of
-//! a scenario leaves the other decisions unchanged. That makes delta debugging (Zeller and Hildebrandt 2002) effective;
-//! `passes.rs` describes the order of the passes.
+//! Each random decision is a hash of the seed and of the decision's subject, such as one message ([`crate::choice`]),
+//! so removing one part of a scenario leaves the other decisions unchanged. That makes delta debugging (Zeller and
+//! Hildebrandt 2002) effective; `passes.rs` describes the order of the passes.
 //!
 //! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
 //! scenario shrinks to the same result on any machine.

@@ -1,6 +1,6 @@
 //! The meaning of each operation. Replies have the encoding that `core/store/src/reply.rs` documents.
 //!
-//! The model does not know the limit on the number of alarms, because a simulated store has far fewer.
+//! The model ignores the limit on the number of alarms, because a simulated store never comes near it.
 
 use super::{Change, Entry, Lease, State, StoreModel};
 use iosdb_core::{Index, LeaseId, Span};

@@ -70,7 +70,7 @@ pub struct State {
     log_time: Time,
     /// The stamp for the next change.
     stamp: ModelStamp,
-    /// The first time of day, and the revision at that moment.
+    /// The first time of day that the store learned, and the store's revision at that moment.
     first_time: (UnixTime, Revision),
     entries: Entries,
     leases: BTreeMap<LeaseId, Lease>,
@@ -94,7 +94,7 @@ pub struct StoreModel {
     changes: Vec<Change>,
     /// The stamp of each revision that changed a key.
     stamps: BTreeMap<Revision, ModelStamp>,
-    /// All authors that there ever were, encoded.
+    /// The encoding of every author seen so far. None is ever removed.
     authors: Vec<Vec<u8>>,
     /// The revision and the size in bytes of each change that is not compacted.
     history: VecDeque<(Revision, u64)>,
@@ -268,8 +268,8 @@ impl StoreModel {
         Execution::new(self, state).answer(request).0
     }
 
-    /// The alternative valid reply when a read continues at a compacted revision, whose history the member may have
-    /// freed.
+    /// A second valid reply to a range that continues an earlier page at a compacted revision. The member may have
+    /// freed the history of that revision, and then answers as if the range had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
         let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
         let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);
@@ -284,7 +284,8 @@ impl StoreModel {
             let bytes = CHANGE_BYTES + (change.after.key.len() + replaced_bytes) as u64;
             self.history.push_back((change.revision, bytes));
             self.history_bytes += bytes;
-            // As the previous entry, a watch reports the one from before the request, never one that the request wrote.
+            // The previous entry in a watch event is the entry from before the request, never one that the same request
+            // wrote.
             change.before = change.before.and(before.entries.get(&change.after.key).cloned());
             self.changes.push(change);
         }

@@ -39,8 +39,8 @@ pub fn random_key(number: u64) -> &'static [u8] {
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
-    /// The last lease granted to this client. Requests use no other id that the store has assigned, because that lease
-    /// may belong to another client.
+    /// The last lease granted to this client. Requests use no other lease id that the store has assigned, because such
+    /// a lease may belong to another client.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
     /// Whether all leases get the same time to live and are refreshed together, so that they expire in one batch.
@@ -60,7 +60,7 @@ impl RandomRequests<'_> {
     }
 
     /// A request whose rights depend on one operation, which may be at any depth and in either branch. In a longer
-    /// request, a denial of one operation hides a missing check of another.
+    /// request, the denial of one operation would hide that the store fails to check the rights for another.
     pub fn single_operation(&mut self) -> Vec<u8> {
         let leases: Vec<LeaseId> = LEASES.into_iter().filter(|lease| self.state.leases.contains_key(lease)).collect();
         match self.random.below(6) {

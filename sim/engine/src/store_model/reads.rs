@@ -124,8 +124,8 @@ impl Execution<'_> {
         }
     }
 
-    /// A read of the current state sees the changes of its own request. A read at a revision never does, but
-    /// a continuation sees the first `changes` changes of the next revision.
+    /// A read of the current state sees the changes of its own request. A read at a given revision never does. If that
+    /// read continues an earlier page, it also sees the first `changes` changes of the revision after `at`.
     fn entries_at(&self, at: Revision, changes: u64) -> Entries {
         if at == Revision(0) {
             return self.state.entries.clone();

@@ -1,4 +1,5 @@
-//! Times and authors, and the reads of the history. The model counts no references: it searches all of the state.
+//! The times and authors of changes, and the reads of the history. To find the authors in use, the model searches its
+//! whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
 use iosdb_core::{Revision, UnixTime};
@@ -15,7 +16,7 @@ pub(super) struct ModelStamp {
     author: usize,
 }
 
-/// Only the user, or else only the address.
+/// The author reduced to its user or, if it has no user, to its address.
 fn shortened(author: Author<'_>) -> Author<'_> {
     Author::Client { user: author.user(), address: author.address().filter(|_| author.user().is_none()), program: None }
 }
@@ -39,7 +40,7 @@ impl StoreModel {
         }
     }
 
-    /// The part of an author for which the store has room.
+    /// The author as the store records it under its limit on the number of authors: in full, shortened, or as unknown.
     fn within_limit<'a>(&self, author: Author<'a>) -> Author<'a> {
         let is_client = |author: &Author<'_>| matches!(author, Author::Client { .. });
         let (state, detailed_max) = (&self.state, self.limits.authors * 3 / 4);
@@ -91,7 +92,8 @@ impl StoreModel {
         if time < oldest || !state.stamp.time.is_known() && state.revision > Revision(1) {
             return Err(ExecutionError::TimeTooOld(oldest));
         }
-        // The search includes compacted changes, so an answer that a compaction has falsified is found.
+        // The model searches the compacted changes too. So if a compaction makes the store's answer wrong, the two
+        // answers differ.
         let later = self.changes_in(Revision(0), state.revision.next()).iter().find(|change| time_of(change) > time);
         Ok(later.map_or(state.revision, |change| Revision(change.revision.0 - 1)))
     }

@@ -64,7 +64,7 @@ impl Comparison {
         let caller =
             caller.with_user(random.pick::<&str>(&["", "ada"])).unwrap().with_program(random.pick(&["", "a", "b"]));
         let at = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
-        // The first batches are from before an upgrade.
+        // The first batches have no time of day, as in a cluster that has not been upgraded yet.
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
         self.store.set_time_of_day(time);
         self.model.set_time_of_day(time);

@@ -1,4 +1,5 @@
-//! The plan of an undo, from the copies of two revisions, and the list of leases and locks, from a search of all keys.
+//! Models two reads. The plan of an undo is computed by comparing the full copies of two revisions. The list of leases
+//! and locks is computed by searching all keys.
 
 use super::{
     Entry,

@@ -176,7 +176,7 @@ impl State {
         Some(self.users.identify(caller).ok()??.id)
     }
 
-    /// Whether a token that the batch at `index` has issued to `user` is still valid.
+    /// Whether `user` still has a valid token that was issued by the batch at `index`.
     pub fn has_token(&self, user: &str, index: Index) -> bool {
         let mut tokens = self.users.tokens.values().filter(|token| token.user == user && token.issued_at == index);
         tokens.any(|token| self.users.is_valid(token, self.log_time))

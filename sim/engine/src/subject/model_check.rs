@@ -17,7 +17,8 @@ pub(crate) struct ClientOperation<'a> {
     pub is_read: bool,
     pub request: &'a [u8],
     pub began: u64,
-    /// The position of the operation's end; `u64::MAX` if the client does not know that the operation was executed.
+    /// The position of the operation's end in the history; `u64::MAX` if the client does not know that the operation
+    /// was executed.
     pub ended: u64,
     /// The reply, if the client got one.
     pub reply: Option<&'a [u8]>,

@@ -106,7 +106,8 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
 /// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong revision.
 fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
     let Some(DurableSnapshot { seal, revision }) = node.durable_snapshot() else { return Ok(()) };
-    // The model has no revision for another service, or for a restored state before its start entry.
+    // The model knows no revision for a service other than the store, or for a restored state from before the entry
+    // that starts the restored cluster.
     let is_modelled = match node.origin() {
         Origin::Empty => true,
         Origin::Waiting { .. } => false,

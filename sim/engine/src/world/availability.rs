@@ -192,7 +192,8 @@ impl Availability {
     }
 
     /// Restarts a member's streaks of refusals if a block of a snapshot arrives. A transfer takes a round trip for each
-    /// block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that it ends.
+    /// block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that the transfer
+    /// ends.
     #[inline]
     pub(super) fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
@@ -212,7 +213,7 @@ impl Availability {
         }
     }
 
-    /// Records that the member executes a batch. A large batch counts as bulk data, because the disks had to move it.
+    /// Records that the member executes a batch. A large batch counts as bulk data, because the disks had to write it.
     pub(super) fn on_execute(&mut self, id: NodeId, digest: Digest, now: Time) {
         if self.large_batches.contains(&digest) {
             self.on_bulk_transfer(id, now);
@@ -255,9 +256,10 @@ impl World {
 
     /// Marks a link as disturbed if a message is late or lost.
     ///
-    /// A full queue may pass every heartbeat and drop every retransmission, because both come at fixed intervals. The
-    /// same holds for their answers. A follower that lacks the proposal, or has learned from a delegate that it is
-    /// chosen, has no reason for an election. So that follower is disturbed too.
+    /// A link's full queue may pass every heartbeat and drop every retransmitted proposal, because both come at fixed
+    /// intervals. The same holds for the answers to both. The leader then makes no progress. But a follower has no
+    /// reason to start an election if it lacks the proposal, or has learned from a delegate that the proposal is
+    /// chosen. So that follower counts as disturbed too.
     #[inline]
     pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
         let now = self.queue.now();
@@ -344,7 +346,8 @@ impl World {
     ///
     /// Four things extend the bound:
     /// - A phase 1 quorum that is smaller than a majority may elect a member that lacks entries, and then a second such
-    ///   member. So each member by which the smallest phase 2 quorum exceeds a majority adds one attempt.
+    ///   member. So if the smallest phase 2 quorum has k more members than a majority, the bound allows k more
+    ///   attempts.
     /// - A lease that was granted to the last leader, or that a restarted member may have granted, delays the first
     ///   attempt.
     /// - If a new leader's first proposals are lost, the leader resends them a few at a time. For a window of 512, that
@@ -379,8 +382,8 @@ impl World {
     /// in turn may time out.
     ///
     /// Requests may also queue. The bound assumes one request per batch, and adds half an election timeout for each
-    /// window of queued requests. It uses the current length of the queue, or the length when a waiting request
-    /// arrived, whichever is greatest.
+    /// window of queued requests. The number of queued requests is the maximum of the queue's current length and its
+    /// lengths when the waiting requests arrived.
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.

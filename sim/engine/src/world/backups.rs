@@ -67,7 +67,8 @@ impl World {
         }
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                // Only the first offer must cover the required index. A later offer replaces a snapshot that is gone.
+                // Only the first offer must cover the required index. A later offer means that the first snapshot is
+                // gone, and the copy starts again.
                 if self.backup.source.is_none() && snapshot.seal.index < self.backup.required_index {
                     self.report_violation(Oracle::Restore, format!("{node} offers a backup that lacks chosen writes"));
                 }

@@ -129,8 +129,9 @@ impl World {
     /// are complete, its disk counts as clean again. The repairs are durable by then, because a group commit writes all
     /// waiting records and no other disk operation is pending.
     ///
-    /// A disk with unsynced writes of an earlier process stays damaged. The damage may have destroyed their durable
-    /// copies, and then the repair relies on records that a power loss removes.
+    /// A disk with unsynced writes of an earlier process stays damaged. The damage may have destroyed the durable
+    /// copies of the records in those writes. The repair then relies on unsynced records, which a power loss can
+    /// remove.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
         let has_work_left = process.paused

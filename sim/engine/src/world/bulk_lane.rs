@@ -27,7 +27,8 @@ impl Lane {
     }
 }
 
-/// A piece or an ack in transit. A piece gets such a signal only if it asks for an ack or announces a backlog.
+/// A piece or an ack in transit. The arrival of a piece is simulated only if the piece asks for an ack or announces a
+/// backlog.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneSignal {
     /// The sender and the receiver of the lane.

@@ -34,7 +34,7 @@ const OPERATIONS_PER_TIMEOUT: u64 = 2;
 pub(super) struct Calm {
     stage: Stage,
     stage_began_at: Time,
-    /// The stable member that was crashed after the cluster had healed, if it has stayed down.
+    /// The stable member that the simulator crashed after the cluster had healed, if that member has stayed down.
     pub(super) down_member: Option<NodeId>,
 }
 

@@ -616,7 +616,8 @@ impl World {
         }
         self.observe_completion(position, is_done);
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
-        // A denial is a valid final outcome for a tenant. The oracle `rights` has already checked it.
+        // A denial is a valid final outcome for a client whose rights the administrator changes (`is_tenant`). The
+        // oracle `rights` has already checked it.
         let is_denied = matches!(
             outcome,
             Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_)) }
@@ -625,7 +626,8 @@ impl World {
         self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
-    /// Schedules whatever follows an operation, regardless of its outcome: plan lines, and the client's next operation.
+    /// Schedules the plan lines that wait for this operation, and the client's next operation, regardless of the
+    /// outcome.
     pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         let now = self.now();
         for line in self.plan.on_operation_end(client_id, number) {

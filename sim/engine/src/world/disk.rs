@@ -19,7 +19,7 @@
 //! An unreadable sector stays unreadable until something in it is written again.
 //!
 //! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
-//! beginning of the lie. If the process dies in another way first, the lie ends without loss.
+//! beginning of the lie. If the process ends without a power loss first, the lie ends and no data is lost.
 //!
 //! A *copy* is a backup taken by reading all files at one moment.
 

@@ -1,8 +1,9 @@
 //! Promises, acceptances, restarts and repairs as actions of the model.
 //!
-//! The identity and the log are separate files, so their records become durable in any order. A member's announcements
-//! are in order. So the model sees a durable record only when the member announces that view or a later one. It never
-//! sees a record that is not durable, and the step that relies on such a record breaks a guard.
+//! The identity and the log are separate files, so their records become durable in any order. But a member *announces*
+//! its views in order: it sends a message, or reports a trace event, that relies on a promise or an acceptance. So the
+//! model sees a durable record only when the member announces the record's view or a later one. The model never sees a
+//! record that is not durable, so a step that relies on such a record breaks a guard.
 
 use super::{Action, Checked, Mapping, Member, Reader, view_value};
 use iosdb_core::{
@@ -29,7 +30,8 @@ impl Mapping {
         Ok(())
     }
 
-    /// The member vouches for its promise of `view`, and for everything that it has written before.
+    /// Called when the member announces `view`. Passes the member's durable acceptances up to that view to the model,
+    /// and then its promise of `view`, if that promise is durable.
     pub(super) fn announce(&mut self, node: NodeId, view: View) -> Checked {
         let Member { id: m, durable_promise, .. } = *self.member(node);
         self.accept_up_to(node, view.min(durable_promise))?;
@@ -82,7 +84,8 @@ impl Mapping {
             reader: Reader::default(),
         };
         self.members.insert(node, member);
-        // A higher promise may be in the page cache only, so it waits for its announcement.
+        // A recovered promise below the model's promise breaks a guard here. A higher one may exist only in the page
+        // cache, so the model sees it only when the member announces it.
         if self.is_below_promise(m, identity.promised) {
             self.promise(m, identity.promised)?;
         }
@@ -105,10 +108,12 @@ impl Mapping {
         }
     }
 
-    /// A record may survive a crash although its sync has never ended.
+    /// Handles a record that a restart has found. The record may be new to the model, because a record can survive a
+    /// crash although its sync never completed.
     fn recover(&mut self, node: NodeId, (view, index, digest): (View, Index, Digest), is_committed: bool) -> Checked {
         let m = self.member(node).id;
-        // The view of a committed batch may be that of an acceptance which the batch has replaced.
+        // A committed batch may have replaced an acceptance of another batch and kept that acceptance's view. So the
+        // record counts as an acceptance only if its view really proposed this batch.
         let is_proposal = || self.model.holds("proposed", &[view_value(view), index.0, digest.0]);
         if !is_committed || !self.is_below_promise(m, view) && is_proposal() {
             self.member(node).unannounced.insert((view, index, digest));
@@ -131,7 +136,7 @@ impl Mapping {
         Ok(())
     }
 
-    /// The leader of `view` tells its commit index to the current incarnation of `node`, which may be itself.
+    /// The leader of `view` tells its commit index to the current incarnation of `node`. `node` may be the leader.
     pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
         if !self.model.holds("incomplete", &[m]) {
@@ -140,7 +145,8 @@ impl Mapping {
         let (v, c) = (view_value(view), commit_index.0);
         self.state_commit_index(view.node, view, commit_index)?;
         self.model.step(Action::AnswerRepair, &[m, v, c])?;
-        // The member adds the window of the epoch in which the answer reaches it.
+        // The repair target is the commit index plus the window of the member's epoch when the answer arrives. The
+        // model requires that distance only within the epoch of `view`.
         let window =
             if view.epoch() == promised.epoch() { self.model.cluster.window(view.epoch().0.into()) } else { 1 };
         self.model.attempt(Action::SetRepairTarget, &[m, v, c, c + window]);
@@ -148,7 +154,8 @@ impl Mapping {
     }
 }
 
-/// Whether a restart has found the record of view `u`, or something that replaces it.
+/// Whether a restart has found the record of view `u` at `index`, or a replacement: a record of a higher view, a
+/// commit, or a snapshot.
 fn has_survived(recovered: &Recovered, index: Index, u: Value) -> bool {
     let Ok(position) = recovered.entries.binary_search_by_key(&index, |entry| entry.index) else {
         return index <= recovered.base.plus(recovered.evicted.len() as u64);

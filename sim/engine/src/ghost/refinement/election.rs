@@ -16,7 +16,8 @@ impl Mapping {
         self.model.step(Action::Campaign, &[view_value(view), self.model.cluster.highest_commit_index().0])
     }
 
-    /// Takes one step for each claim in a piece of a promise.
+    /// Takes one step of the model for each statement in a `Promise` message, which may be one part of a longer
+    /// promise.
     pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> Checked {
         self.announce(node, promise.view)?;
         let (m, v) = (self.member(node).id, view_value(promise.view));
@@ -54,7 +55,8 @@ impl Mapping {
     pub(super) fn lead(&mut self, node: NodeId, view: View, recovered: Index) -> Checked {
         let Member { id: m, commit_index, .. } = *self.member(node);
         let v = view_value(view);
-        // The candidate's own answer is no message. It is the best answer that the model allows.
+        // The candidate sends no `Promise` to itself. So the mapping attempts every report for the candidate, and the
+        // model accepts those that its guards allow.
         for i in commit_index.next().0..=recovered.0 {
             for [_, _, u, ..] in self.model.rows("logged", &[m, i]) {
                 let b = self.model.highest("accepted", &[m, u, i]).expect("each record is an acceptance");
@@ -68,7 +70,8 @@ impl Mapping {
         self.model.step(Action::Lead, &[v, commit_index.0, recovered.0])
     }
 
-    /// A no-op in the recovered range either fills a gap, or is the proposal of an earlier view.
+    /// The new leader picks the batch for an index of its recovered range. A no-op may either repeat the proposal of an
+    /// earlier view or fill a gap, so both actions are tried.
     pub(super) fn pick(&mut self, view: View, index: Index, digest: Digest) -> Checked {
         let (v, i, b) = (view_value(view), index.0, digest.0);
         if digest != Batch::noop().digest() {

@@ -1,6 +1,6 @@
 //! The oracle `refinement`: maps the events of a run to actions of the proved model, `sim/proof/protocol.model`.
 //!
-//! The rules are the model's guards. This module only says which action an event is:
+//! The rules are the model's guards. This module only decides which action each event stands for:
 //! - A promise or an acceptance happens when it is durable and the member announces it ([`disk`]).
 //! - Phase 1 is in [`election`], and reads are in [`reads`]. This file has phase 2, commits and epochs.
 //! - Some actions have no event, such as a candidate's answer to itself. They happen whenever their guards allow it.
@@ -23,7 +23,7 @@ use model::{Action, Model, view_value};
 use reads::{Reader, Round};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An error says what the member does wrong.
+/// The result of a check. The error describes the member's violation.
 pub type Checked = Result<(), String>;
 
 /// How much of the model some runs have exercised.
@@ -68,7 +68,7 @@ pub struct Mapping {
     replaced: NodeSet,
     /// The indexes that a promise has reported as committed to the candidate of a view.
     reported_commits: BTreeSet<(View, Index)>,
-    /// The position of a round is its value in the model.
+    /// All read rounds (see [`reads`]). The model identifies a round by its position in this list.
     rounds: Vec<Round>,
     /// The ghost's number of the current event.
     event: u64,
@@ -124,7 +124,8 @@ impl Mapping {
         self.outside.insert("runs_with_rollback", 1);
     }
 
-    /// A member runs on an old copy of its disk. The ghost passes on none of its events, so it counts as silent.
+    /// A member runs on an old copy of its disk. The ghost passes on none of that member's events, so to the model the
+    /// member is silent.
     pub fn on_rejected_copy(&mut self) {
         self.count_outside("rejected_copies");
     }
@@ -149,7 +150,8 @@ impl Mapping {
             }
             Note::Committed { index, digest, how } => self.commit(node, index, digest, how)?,
             Note::Applied { index, digest, .. } => {
-                // The prefix has this index already. The step checks that the executed batch is the committed one.
+                // The member's committed prefix in the model already includes this index. The step checks that the
+                // executed batch is the committed one.
                 self.model.step(Action::ExtendPrefix, &[m, index.minus(1).0, index.0, digest.0])?;
                 self.member(node).reader.applied = index;
             }
@@ -199,7 +201,8 @@ impl Mapping {
         }
     }
 
-    /// Raises the commit index of a view to what its leader relies on. A delegate only repeats the leader.
+    /// Raises the model's commit index of `view` to `commit_index`, if `node` leads that view. A delegate only repeats
+    /// the leader's commit index, so its messages change nothing.
     fn state_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         if node != view.node {
             return Ok(());

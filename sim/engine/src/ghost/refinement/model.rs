@@ -19,7 +19,7 @@ macro_rules! actions {
     };
 }
 
-// No event shows the parameters that are written as `_`, so the evaluator searches them.
+// No event shows the parameters that are written as `_`, so the evaluator searches for values that satisfy the guards.
 actions! {
     Campaign = "campaign(v, k)",
     Promise = "promise(m, v)",
@@ -68,7 +68,8 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
     (0..SIGNATURES.len()).map(|action| PROGRAM.signature(action).0)
 }
 
-/// The value of a view is its round and its node. That of a member is the number of its disk and its node.
+/// The model represents a view as `round * NODE_LIMIT + node`. It represents a member as `disk * NODE_LIMIT + node`,
+/// where `disk` numbers the disks of that node from 0.
 const NODE_LIMIT: Value = NodeId::LIMIT as Value;
 
 pub fn view_value(view: View) -> Value {
@@ -86,7 +87,7 @@ fn view_of(value: Value) -> View {
 /// The owner of a view whose node has no vote in the view's epoch.
 const NOBODY: Value = Value::MAX;
 
-/// A minimal quorum. Larger ones would change no guard.
+/// A minimal quorum. Supersets are left out, because they would not change the result of any guard.
 #[derive(Debug)]
 struct Quorum {
     epoch: Value,
@@ -124,21 +125,22 @@ fn meaning(symbol: &str) -> Meaning {
     }
 }
 
-/// The fixed part of the model. A run reveals it bit by bit, and never changes what it has revealed.
+/// The fixed part of the model, such as the voters and quorums of each epoch. It becomes known gradually during a run,
+/// and a known part never changes.
 #[derive(Debug)]
 pub struct Cluster {
-    /// One for each fixed symbol.
+    /// One entry for each symbol of the model; `None` for a symbol that belongs to the state.
     meanings: Vec<Option<Meaning>>,
     epochs: Epochs,
     voters: Vec<Voters>,
     quorums: Vec<Quorum>,
     disks: BTreeMap<(NodeId, DiskNonce), Value>,
     members: Vec<Value>,
-    /// From `zero` to the highest commit index. No action enumerates higher ones.
+    /// The indexes from `zero` to the highest commit index. No action enumerates higher ones.
     indexes: Vec<Value>,
     /// The positions in `quorums`.
     quorum_values: Vec<Value>,
-    /// Up to the highest epoch that an operator has asked for.
+    /// The epochs from 0 to the highest one that an operator has asked for.
     epoch_values: Vec<Value>,
 }
 
@@ -226,7 +228,7 @@ impl Cluster {
         self.epochs.range_of(epoch).is_ok_and(|range| range.draft == entered.draft && range.disks == entered.disks)
     }
 
-    /// The value of a disk.
+    /// The value that stands for this disk in the model, where each disk is a separate member.
     pub fn member(&mut self, node: NodeId, disk: DiskNonce) -> Value {
         let known = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
         let member = *self.disks.entry((node, disk)).or_insert(known * NODE_LIMIT + Value::from(node.0));
@@ -254,7 +256,8 @@ impl Cluster {
     }
 }
 
-/// Only actions whose guards hold change the state. So a mistake in the mapping cannot make it unreachable.
+/// Only actions whose guards hold change the state. So even with a mistake in the mapping, the state is always one that
+/// the proved model can reach.
 #[derive(Debug)]
 pub struct Model {
     pub cluster: Cluster,
@@ -277,7 +280,8 @@ impl Model {
         })
     }
 
-    /// Performs an action that no event shows, if its guards hold. Otherwise the step that relies on it fails.
+    /// Performs an action that no event shows, if its guards hold. A failed guard is no violation here, but a later
+    /// step that relies on the action then fails.
     pub fn attempt(&mut self, action: Action, arguments: &[Value]) -> bool {
         self.perform(action, arguments).is_ok()
     }

@@ -1,7 +1,8 @@
 //! Linearizable reads as actions of the model.
 //!
 //! A read of the model is a *round*: a heartbeat round of a leader, or the question of a quorum read. A client's read
-//! may rely on a round that began after it arrived, because such a round must see everything that the read must see.
+//! may rely on a round that began after the read arrived, because such a round must see everything that the read must
+//! see.
 
 use super::{Action, Checked, Mapping, Member, Model, view_value};
 use crate::ghost::member::PendingRead;
@@ -21,7 +22,7 @@ pub struct Round {
 #[derive(Debug, Default)]
 pub struct Reader {
     pub applied: Index,
-    /// When this member, or a leader that sent it a read index, last relied on a lease.
+    /// When a lease was last relied on, either by this member or by a leader that then sent this member a read index.
     lease_used_at: u64,
     /// When each leader last sent a read index to this member.
     read_index_at: BTreeMap<NodeId, u64>,
@@ -69,13 +70,15 @@ impl Mapping {
         self.await_acknowledgements(view, r)
     }
 
-    /// The model has no lease that could confirm this round, but the rules for its index apply.
+    /// The model has no leases, so this round is never confirmed. The model's guards still check the round's read
+    /// index.
     pub(super) fn on_lease_read(&mut self, node: NodeId, index: Index) -> Checked {
         self.member(node).reader.lease_used_at = self.event;
         self.note_read_index(node, index).map(drop)
     }
 
-    /// Any heartbeat may confirm reads of followers. No event shows its index, so it gets the lowest that is allowed.
+    /// Every heartbeat may confirm reads of followers, so it begins a round if a read has arrived since the last round.
+    /// No event shows the read index of that round, so the round gets the lowest index that the guards allow.
     pub(super) fn on_heartbeat(&mut self, node: NodeId, view: View) -> Checked {
         let Member { commit_index, reader: Reader { recovered, last_round_at, .. }, .. } = *self.member(node);
         if self.last_read_at <= last_round_at {
@@ -146,7 +149,8 @@ impl Mapping {
         self.model.step(Action::ConfirmQuorumRead, &[round, n, epoch.0.into(), high.0])
     }
 
-    /// The answer may belong to any of the `copies` that the client has sent. The oldest comes first.
+    /// Checks the answer to a read. The answer may belong to any of the `copies` of the read that the client has sent.
+    /// `copies` is sorted from oldest to newest.
     pub fn on_read_answered(&mut self, node: NodeId, copies: &[PendingRead]) -> Checked {
         if copies.iter().any(|read| read.mode == ReadMode::Stale) {
             self.count_outside("stale_reads");
@@ -154,8 +158,8 @@ impl Mapping {
         }
         let arrived_at = copies.first().map_or(self.event, |read| read.at);
         let Member { id: m, reader, .. } = &self.members[&node];
-        // The model's answer is the moment at which the read's index is applied. The member may evaluate the read
-        // later, even in the next epoch. It then sees more of the log, never less.
+        // In the model, a read is answered as soon as its read index is applied. The member may evaluate the read
+        // later, even in the next epoch. The read then sees more of the log, never less.
         let arguments = |model: &Model, round: usize| {
             let confirmed = model.rows("confirmed", &[round as Value]);
             let c = confirmed.iter().map(|[_, _, h, ..]| *h).fold(reader.applied.0, Value::min);
@@ -172,7 +176,7 @@ impl Mapping {
             self.count_outside("lease_reads");
             return Ok(());
         }
-        // This step fails, and names the guard.
+        // No round justifies the answer. This step therefore fails, and its error names the broken guard.
         self.model.step(Action::AnswerRead, &arguments(&self.model, usable.next().unwrap_or(self.rounds.len())))
     }
 }

@@ -103,8 +103,8 @@ faults! {
 
     /// Every disk operation, or every message from and to the node, takes this much longer.
     "slow" SlowDown { node: Target, what: Component, by: Span, fault_duration: FaultDuration }
-    /// The next disk operation that completes on the node fails with an I/O error. Its writes are readable, but no
-    /// later sync makes them durable. The node stops itself; `restart_after` counts from then.
+    /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
+    /// readable, but no later sync makes them durable. The node stops itself; `restart_after` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
     /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
     /// Several such faults do not add up: there is space again when the first of them ends.

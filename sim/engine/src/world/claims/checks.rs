@@ -26,7 +26,8 @@ pub struct ClaimLog {
     last_token: Revision,
     /// The fencing token that was last written to the guarded key.
     last_written_token: u64,
-    /// The keys of the queue with their values, oldest first. Despite the type, only the first entry leads.
+    /// The keys of the queue with their values, oldest first. Every entry has the type `Leader`, but only the first one
+    /// is the leader.
     queue: Vec<Leader>,
     /// Every state that the head of the queue has had.
     leaders: Vec<Option<Leader>>,

@@ -1,6 +1,6 @@
 //! An application that takes a lock the way an etcd client does: a [`Claim`] keeps a lease alive, and a [`Contender`]
-//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] on the lock itself, so
-//! the same checks apply.
+//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] whose target is the
+//! lock, so the same checks apply.
 
 use super::{CLAIM_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const FIRST_REQUEST: u64 = ID_RANGE_SIZE / 2;
 #[derive(Debug)]
 pub struct LeasedContender {
     lease: Claim,
-    /// What `lease` last reported; `None` before the grant and after the lease has ended.
+    /// The last report of `lease`; `None` before the grant and after the lease has ended.
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,

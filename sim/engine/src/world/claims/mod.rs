@@ -490,7 +490,8 @@ impl World {
         }
     }
 
-    /// Whether the claims need more refreshes, three per time to live each, than the cluster can commit.
+    /// Whether the claims need more refreshes than the cluster can commit. Each claim refreshes its lease three times
+    /// per TTL.
     fn do_refreshes_exceed_capacity(&self) -> bool {
         let (shortest, longest) = self.scenario.network.delay;
         let mean_round_trip = shortest + longest;
@@ -504,8 +505,8 @@ impl World {
         let has_keys = |id: NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
             let store = node.and_then(|node| node.service().store());
-            // Exempt a member whose snapshot transfers cannot keep up with the writes. It must catch up once clients
-            // stop.
+            // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
+            // after the clients stop.
             let is_outrun =
                 || self.has_outrun_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
             store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
