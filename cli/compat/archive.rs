@@ -1,4 +1,5 @@
-//! Backups and archives with SeaweedFS as the S3 server, and with the keys and the program of `age`.
+//! Backups and archives with SeaweedFS as the S3 server. `age-keygen` makes the encryption keys, and the program `age`
+//! checks that the files are compatible.
 
 use crate::{
     fixture::{
@@ -43,7 +44,8 @@ impl S3 {
         let (root, host) = (tempfile::tempdir().unwrap(), unique_loopback_address());
         fs::write(root.path().join("s3.json"), IDENTITIES).unwrap();
         write_certificates(root.path(), vec![host.to_string()]);
-        // The parts of a server talk through sockets in /tmp that are named by their ports, whatever the host is.
+        // The components of SeaweedFS talk through Unix sockets in /tmp, whose names contain the port but not the host.
+        // So each server needs its own ports.
         static NEXT_PORT: AtomicU64 = AtomicU64::new(7600);
         let ports = ["master.port", "volume.port", "filer.port", "s3.port.grpc"]
             .map(|name| format!("-{name}={}", NEXT_PORT.fetch_add(1, Relaxed)));
@@ -97,7 +99,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_age_reads_it() {
     let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
     let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
     let (folder, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
-    // The first page of the listing has a thousand names, and so no backup.
+    // Fill the first page of the listing with a thousand other objects, so that the backups are on the second page.
     require(&mut s3.curl(&format!("{folder}/[1-1000]"), "-X PUT"));
     archive.expect(&cluster, "put small 1", 0, "");
     archive.expect(&cluster, "backup TARGET/ios-20010101T000000Z.backup", 0, "revision 2");
@@ -171,7 +173,7 @@ fn relay(s3: &S3) -> (String, Arc<Mutex<Link>>) {
     (endpoint, shared)
 }
 
-/// Four clients that write until it is dropped. They pause only while the state of a moment is noted.
+/// Four clients that write until this value is dropped. They pause only while `moments` reads the store.
 #[derive(Default)]
 struct Load {
     pause: RwLock<()>,
@@ -203,7 +205,7 @@ impl Load {
         }
     }
 
-    /// Four moments with different states.
+    /// Four points in time, each with the store's entries at that time. The clients write between any two of them.
     fn moments(&self, cluster: &Cluster) -> [(String, Vec<Entry>); 4] {
         [(); 4].map(|()| {
             let before = self.writes.load(Relaxed);
@@ -214,7 +216,7 @@ impl Load {
     }
 }
 
-/// Returns how long before the end of the cluster its archive ends.
+/// Returns how much was lost: the time from the last archived change of `counter` to the cluster's destruction.
 fn play_disaster(options: &str) -> Span {
     let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
     let ((endpoint, link), options) = (relay(&s3), format!("{options} --recipient {}", s3.recipient));
@@ -230,7 +232,7 @@ fn play_disaster(options: &str) -> Span {
     cluster.start_member(leader);
     moments.extend(load.moments(&cluster));
 
-    // It is cut off for longer than one upload tries.
+    // The follower is cut off from S3 until one upload has used up its retries.
     link.lock().unwrap().is_cut = true;
     link.lock().unwrap().open.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
     moments.extend(load.moments(&cluster));
@@ -239,7 +241,7 @@ fn play_disaster(options: &str) -> Span {
     archive.catch_up(&cluster);
     archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
 
-    // It hangs while the history is compacted.
+    // The follower hangs while the history is compacted.
     kill_process(Pid::from_child(&follower.0), Signal::STOP).unwrap();
     cluster.ios(&["cluster", "set", "history_bytes=1"]);
     let [.., (lost, _)] = load.moments(&cluster);

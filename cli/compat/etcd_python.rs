@@ -39,7 +39,8 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     require_installation();
-    // A test in `cli/tests/program/startup.rs` derives its port in the same way, and gets the one just below.
+    // A test in `cli/tests/program/startup.rs` also derives its port from the process id. That port is one lower, so
+    // the two do not collide.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];
@@ -53,7 +54,7 @@ fn the_tests_of_etcd3gw_pass() {
     run_suite("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
 }
 
-/// aetcd uses gRPC. Slow tests of watches and locks are skipped, and `test_auth`, which needs port 2379.
+/// aetcd uses gRPC. Slow tests of watches and locks are skipped. So is `test_auth`, which needs port 2379.
 #[test]
 fn the_tests_of_aetcd_pass() {
     let python_prefix = require_installation();

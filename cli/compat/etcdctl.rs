@@ -239,7 +239,7 @@ fn clients_with_a_certificate_use_tls() {
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
-    // The test keeps the leader running, because a leader notices the lost quorum only after a timeout.
+    // The survivor is the leader on purpose: until a timeout, a leader does not know that the quorum is lost.
     let survivor = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);

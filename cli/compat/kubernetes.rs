@@ -1,5 +1,5 @@
-//! Runs the API server and the controller manager of Kubernetes on three members. There is no kubelet, so pods stay
-//! pending.
+//! Runs the API server and the controller manager of Kubernetes, with a three-member Ios cluster as their store. There
+//! is no kubelet, so pods stay pending.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, eventually, eventually_within, unique_loopback_address},
@@ -274,7 +274,8 @@ fn reset_peak_memory(cluster: &Cluster, id: u8) -> u64 {
     peak_memory(cluster, id)
 }
 
-/// An API server that starts reads all Secrets with one range request. This test is too slow for the gate.
+/// At startup, an API server reads all Secrets with one range request. This test is too slow for the default run of
+/// `.ci/run`.
 #[test]
 fn timed_an_api_server_restarts_with_large_secrets_in_little_memory() {
     const COUNT: usize = 300;

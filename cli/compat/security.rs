@@ -24,7 +24,7 @@ use tempfile::TempDir;
 
 const PAGE: &str = include_str!("../../docs/security.md");
 const ENDPOINTS: [&str; 3] = ["10.0.0.1:7200", "10.0.0.2:7200", "10.0.0.3:7200"];
-/// Marker in every value and password, which the packet capture is searched for.
+/// Every value and password contains this marker. The tests search the captured packets for it.
 const SECRET: &str = "the-crown-jewels";
 
 /// The first `COUNT` fenced code blocks of a Markdown page that are tagged with `language`.
@@ -149,7 +149,7 @@ fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
     assert_eq!(site.is_secret_seen(), [false; 2]);
 }
 
-/// Also the positive control for the packet capture, which must find a secret sent in plaintext.
+/// This test is also the positive control for the packet capture: a secret that is sent in plaintext must be found.
 #[test]
 fn plaintext_passwords_need_client_and_server_opt_in() {
     let mut site = Site::new();

@@ -132,7 +132,7 @@ fn doctor_finds_a_wrong_clock() {
     }
     let found = findings(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
-    // Once that member has led, the history has its time.
+    // While n1 leads, it stamps changes with its wrong time of day, and those stamps stay in the history.
     cluster.ios(&["transfer", "--to", "1"]);
     cluster.ios(&["put", "k", "1"]);
     let is_reported = |(id, what): &(Option<u64>, String)| *id != Some(1) && what.contains("lies in the future");

@@ -1,4 +1,4 @@
-//! Undo at a size that takes too long for the gate.
+//! Tests undo with a million keys, which takes too long for the default run of `.ci/run`.
 
 use crate::fixture::undo::delete_and_undo_with_a_failover;
 

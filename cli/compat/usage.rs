@@ -1,4 +1,5 @@
-//! The speed of the key tree and of the search. It is tested here, because only these tests have a timed tier.
+//! The speed of the key tree and of the search. This test needs no other program. It is in `compat` because `.ci/run`
+//! runs the `timed_` tests of `compat` in a separate step.
 
 use crate::fixture::usage::{all_pages, filled};
 use base64::{Engine, prelude::BASE64_STANDARD};

@@ -110,7 +110,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     }
 }
 
-/// Whether an address that resolves to loopback here does so on every machine, as an IP address or `localhost` does.
+/// Whether `address`, which resolves to loopback here, resolves to loopback on every machine. That is true of a literal
+/// IP address and of `localhost`.
 fn is_loopback_everywhere(address: &str) -> bool {
     matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
 }
@@ -133,7 +134,8 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // A wrong-port error says which kind of port answered. It uses the keys of `ios.toml`, such as `peer`.
+            // A wrong-port error says which kind of port answered. It names the kind by its key in `ios.toml`, such as
+            // `peer`.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

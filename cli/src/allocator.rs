@@ -19,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// `mi_option_purge_delay`: the bindings have no constant for it.
 const PURGE_DELAY_OPTION: mi_option_t = 15;
 
-/// The purge delay in milliseconds. It spans several snapshots under full load.
+/// The purge delay in milliseconds. Under full load, a member takes several snapshots in this time.
 const PURGE_DELAY_MS: c_long = 10_000;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,8 +31,8 @@ pub fn keep_free_memory() {
 
 /// Loops forever, and releases the memory of all threads to the system once it has been free for long enough.
 pub fn return_free_memory() {
-    // SAFETY: any thread may call it, any number of times. Without this call, a thread that has not allocated collects
-    // nothing.
+    // SAFETY: any thread may call it, any number of times. Without this call, `mi_collect` does nothing on a thread
+    // that has never allocated.
     unsafe { mi_thread_init() };
     loop {
         #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]

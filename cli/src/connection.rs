@@ -50,8 +50,9 @@ pub fn client_options(global: &Global) -> ClientOptions {
     ClientOptions { suggest_election_after, program: client_name(None), ..default }
 }
 
-/// `ios LOGIN@HOST`, which the history shows in a cluster without users. Only holders of locks add their process,
-/// because each name takes a row in the table of authors.
+/// The client's name, `ios LOGIN@HOST`. In a cluster without users, the history shows this name as the author of a
+/// change. Only commands such as `ios lock` add their process id, because each distinct name takes a row in the store's
+/// table of authors.
 #[expect(clippy::disallowed_methods, reason = "the login name is not a setting")]
 pub fn client_name(process: Option<u32>) -> String {
     let variable = |name| std::env::var(name).ok().filter(|login| !login.is_empty());
@@ -70,7 +71,7 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
     }
 }
 
-/// The endpoints on the default client ports of this machine: that of a single member, or those of all members that
+/// The endpoints on the default client ports of this machine. They belong to a single member, or to the members that
 /// `ios dev` started.
 fn local_endpoints() -> Vec<String> {
     let all: Vec<SocketAddr> =
@@ -111,7 +112,8 @@ pub fn tls_advice(error: &str) -> Option<&'static str> {
     all.into_iter().find_map(|(cause, advice)| error.contains(cause).then_some(advice))
 }
 
-/// A hint for the user, if `error` is a TLS or authorization failure, and so the member may be running.
+/// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
+/// down.
 pub fn access_advice(error: &str) -> Option<&'static str> {
     tls_advice(error).or(login::is_denial(error).then_some(login::DENIAL_ADVICE))
 }
@@ -165,7 +167,7 @@ pub struct Connection {
     endpoints: Vec<String>,
     /// True once an endpoint has answered, or [`check_ports`] has passed.
     are_ports_checked: bool,
-    /// Answers reads in place of the cluster.
+    /// The state of a backup. If set, it answers the reads, and the cluster is not asked.
     store: Option<Box<Store>>,
 }
 

@@ -1,5 +1,5 @@
-//! Starts each system with its default settings, except where a comment explains a deviation, and selects its load
-//! generator.
+//! Starts each system and selects its load generator. All settings are the defaults, except where a comment explains a
+//! deviation.
 
 use crate::{
     BoxError, etcd, ios,
@@ -111,7 +111,8 @@ impl Target {
     }
 }
 
-/// Starts a three-member etcd or Ios cluster. Returns its title, and the etcd addresses in the order of `servers`.
+/// Starts a three-member etcd or Ios cluster. Returns its title, and the members' etcd addresses in the order of the
+/// processes in `servers`.
 pub async fn start_etcd_api(
     system: System,
     servers: &mut Servers,

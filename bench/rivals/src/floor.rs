@@ -4,8 +4,8 @@
 //! disks on this machine has to do at least this much, so the gap between a system's results and the floor's shows that
 //! system's overhead.
 //!
-//! Each process has one thread. The leader takes all waiting requests as a batch, sends it to both followers, writes
-//! and syncs its own log, waits until one follower has synced the batch too, and answers.
+//! Each process has one thread. The leader takes all waiting requests as a batch, sends the batch to both followers,
+//! writes and syncs its own log, waits until one follower has synced the batch too, and answers.
 
 use crate::BoxError;
 use rustix::{

@@ -85,7 +85,8 @@ struct Run {
     /// The reference point for the timestamps embedded in values.
     created_at: Instant,
     client: Client,
-    /// For lists, counts and compactions. It has its own connections, so that small answers do not wait behind pages.
+    /// The client for lists, counts and compactions. It has its own connections, so that the small answers to `client`
+    /// do not wait behind the large pages of a list.
     bulk_client: Client,
     objects: Objects,
     stats: Mutex<Stats>,

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 /// Timeout for a system to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a graceful exit. That is tried first, because a profiling build (see `deploy/build`) writes no profile
-/// if it is killed.
+/// Timeout for a graceful exit. SIGTERM comes before SIGKILL, because a profiling build (see `deploy/build`) writes no
+/// profile if it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks whether a system is ready, or has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,8 +1,9 @@
 //! Clients that contend for a lock, and clients that use leases, while faults are injected.
 //!
 //! The holder of the lock writes with its fencing token. Some writes are sent after the lock was released, as if they
-//! had been delayed. Leases are refreshed a few times, and then left to expire. All clients record what they relied on;
-//! [`super::claim_rules`] compares those records with the changes that the watches received.
+//! had been delayed. Leases are refreshed a few times, and then revoked or left to expire. Each client records for how
+//! long it relied on a lock or a lease; [`super::claim_rules`] compares those records with the changes that the watches
+//! received.
 
 use crate::claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold};
 use iosdb::exit::CommandError;

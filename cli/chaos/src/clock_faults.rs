@@ -25,7 +25,8 @@ use std::{
 const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
 const LIBRARY: &str = "libfaketimeMT.so.1";
-/// Smallest and largest jump in seconds. One is far below a client session's lifetime, the other above it.
+/// Smallest and largest jump in seconds. The smallest is far shorter than a client session's lifetime, and the largest
+/// is longer than that lifetime.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
 const JUMP_COUNT: usize = 3;
 /// Timeout for a transfer of leadership.

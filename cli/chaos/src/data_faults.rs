@@ -110,8 +110,9 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 /// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
 /// original directory.
 ///
-/// The others recognise an old copy because they have seen a later incarnation of the same disk. So the member must
-/// start at least twice after the copy is made, and the others must not restart after that.
+/// The others recognise an old copy because they have seen a later incarnation of the same disk. A start from the copy
+/// raises its incarnation by one. So the member must start at least twice from the original after the copy is made, and
+/// the others must not restart after that.
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();

@@ -182,7 +182,8 @@ impl Drop for Strace {
 }
 
 /// Each entry is a system call, the error injected into it, and an optional message. If there is a message, the member
-/// must log it and stop. An error without a message may be temporary, so the member must wait until it clears.
+/// must log it and stop. An error without a message may be temporary, so the member must keep running until the error
+/// clears.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),

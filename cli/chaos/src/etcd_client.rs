@@ -76,7 +76,8 @@ impl FailoverClient {
     }
 }
 
-/// Sends a single verb by its own gRPC method, and several verbs as a transaction. Returns one response per verb.
+/// Sends a single verb with the gRPC method for that verb, and several verbs as a transaction. Returns one response per
+/// verb.
 fn send(
     connection: &mut EtcdClient,
     verbs: &[Verb],

@@ -8,8 +8,8 @@ use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 /// A port on which nothing listens.
 const CLOSED_PORT: u16 = 7999;
 
-/// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
-/// `settings`. The addresses do not depend on `seed`, so two runs with the same seed do not compete for ports.
+/// Starts the relay, and prepares the members in `root`. Each member gets a configuration file of its own, which begins
+/// with `settings`. The addresses do not depend on `seed`, so two runs with the same seed do not compete for ports.
 pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(LocalCluster, Relay), CommandError> {
     let direct: Vec<Addresses> = (0..nodes).map(|_| Addresses::on_host(unique_loopback_address())).collect();
     let peers: Vec<SocketAddr> = direct.iter().map(|member| member.peer).collect();

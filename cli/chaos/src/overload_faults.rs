@@ -1,4 +1,4 @@
-//! Three overload faults: a burst of large values alone, with narrow links, or with slow disks.
+//! Three overload faults. Each is a burst of large values: with no bottleneck, over narrow links, or to slow disks.
 
 use crate::{
     claim_rules::BURST_KEY,

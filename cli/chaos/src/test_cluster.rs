@@ -105,7 +105,8 @@ impl TestCluster {
         Err(RunError::Violation(format!("timed out after {timeout} waiting until {condition}")))
     }
 
-    /// Picks a member at random. Half of the time it is the leader, if there is one; otherwise it is any member.
+    /// Picks the leader half of the time, if there is one. Otherwise picks a random member, which may also be the
+    /// leader.
     pub fn pick_member(&mut self) -> u8 {
         let leader = self.members.leader().filter(|_| self.rng.random_bool(0.5));
         leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))

@@ -23,7 +23,7 @@ const FLAGS: &str = "--headless --no-sandbox --disable-gpu --no-first-run --no-p
 /// A browser is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Any uncaught exception or violation of the content security policy fails the test.
+/// A running Chromium. An uncaught exception or violation of the content security policy fails the test.
 pub struct Browser {
     process: Process,
     messages: Receiver<Value>,
@@ -39,7 +39,8 @@ impl Browser {
         Self::open_in(tempfile::tempdir().unwrap(), url)
     }
 
-    /// `home` may have certificates, and settings in its directory `profile`.
+    /// Uses `home` as the browser's home directory. It may hold certificates, and settings in the subdirectory
+    /// `profile`.
     pub fn open_in(home: TempDir, url: &str) -> Self {
         let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
         let program = program.unwrap_or_else(|| panic!("Chromium is missing. {INSTALL_HINT}"));
@@ -55,14 +56,14 @@ impl Browser {
         browser
     }
 
-    /// Returns the tab that was in use before.
+    /// Opens a tab and switches to it. Returns the previous tab.
     pub fn new_tab(&mut self, url: &str) -> Value {
         let previous = self.tab.take();
         let target = self.send("Target.createTarget", json!({"url": "about:blank"}))["targetId"].take();
         self.tab = self.send("Target.attachToTarget", json!({"targetId": target, "flatten": true}))["sessionId"].take();
         self.send("Runtime.enable", json!({}));
         self.send("Log.enable", json!({}));
-        // The console pauses in a hidden tab.
+        // The console stops updating in a hidden tab, so every tab pretends to have the focus.
         self.send("Emulation.setFocusEmulationEnabled", json!({"enabled": true}));
         self.resize(1280);
         self.visit(url);
@@ -124,7 +125,8 @@ impl Browser {
         self.wait(&find(selector, text));
     }
 
-    /// Clicks such an element, once a pointer can reach it. One script does both, because a live view may move.
+    /// Clicks an element that matches `selector` and shows `text`, once a pointer can reach it. One script both checks
+    /// and clicks, because a live view could move the element between two scripts.
     #[track_caller]
     pub fn click(&mut self, selector: &str, text: &str) {
         let click = "it => {

@@ -223,7 +223,7 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
     let cluster = Cluster::start(1, "");
     let address = cluster.client_address(cluster.leader());
     for batch in 0..2000 {
-        // One half is on a single level, and the other in a thousand prefixes.
+        // Half of the keys are directly under `flat/`, and the others are spread over a thousand prefixes.
         let prefix = if batch < 1000 { format!("flat/{batch:03}") } else { format!("tree/{batch}/") };
         let line = Vec::from_iter((0..500).map(|key| format!("put {prefix}{key:03} {key:032}"))).join("; ");
         eventually("the keys are written", || ask(address, "POST /request", "", line.as_bytes()).0 == 200);

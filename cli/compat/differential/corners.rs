@@ -164,8 +164,8 @@ impl Comparison {
         self.check_over_limit("size of a transaction", &wide(32));
     }
 
-    /// Tests a revision whose previous key-value pairs (`prev_kv`) add up to several times the store's size limit for
-    /// one reply.
+    /// Tests one revision that deletes many large keys. The previous key-value pairs (`prev_kv`) in its events add up
+    /// to several times the store's size limit for one reply.
     pub fn check_large_revision(&mut self) {
         self.barrier();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));

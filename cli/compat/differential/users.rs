@@ -100,7 +100,8 @@ impl Comparison {
         }
     }
 
-    /// Counts the verdicts of a call. If they differ in a known way, `root` repeats the call where it was denied.
+    /// Counts whether Ios allowed or denied a call. If only one server denied the call, and that is a known difference,
+    /// `root` repeats the call on that server.
     pub fn settle_verdicts<R: HasHeader>(
         &mut self,
         method: &str,
@@ -161,7 +162,8 @@ impl Comparison {
         }
     }
 
-    /// The permissions of a role at both servers, sorted, because those with the same key have no particular order.
+    /// The permissions of a role at both servers. They are sorted, because permissions with the same key have no
+    /// particular order.
     fn permissions(&mut self, role: &str) -> [Result<Vec<Permission>, CallError>; 2] {
         let results =
             self.call::<pb::AuthRoleGetResponse>("Auth/RoleGet", &pb::AuthRoleGetRequest { role: role.into() });
@@ -192,7 +194,7 @@ impl Comparison {
         self.grant_permission(role, permission);
     }
 
-    /// A request about users or roles. It changes something only if `root` makes it.
+    /// Sends a random request about users or roles. The request changes nothing unless the current user is `root`.
     fn random_management(&mut self) {
         let (user, role) = (self.generator.pick(&USERS[1..]).to_owned(), self.generator.pick(&ROLES));
         match self.generator.below(40) {
@@ -222,7 +224,7 @@ impl Comparison {
         }
     }
 
-    /// Creates and cancels a watch in the user's own streams.
+    /// Creates and cancels a watch in the user's own streams, and compares whether the two servers allow the watch.
     fn random_watch_verdict(&mut self, streams: &mut [Stream; 2]) {
         let create = WatchCreateRequest { start_revision: 1 << 40, watch_id: 1, ..self.generator.watch() };
         let request = RequestUnion::CreateRequest(create.clone());

@@ -30,11 +30,11 @@ const N0: NodeId = NodeId(0);
 const DATA: &str = "var/lib/ios";
 /// With these settings, a few writes fill a segment and cause a snapshot, so files are created, reused and removed.
 const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
-/// A *fact* is something that the user was told, and that must therefore survive a power loss. This fact is
-/// acknowledged when a command exits successfully.
+/// A *fact* is something that the user was told, and that must therefore survive a power loss. `DONE` is the fact that
+/// a command has exited successfully.
 const DONE: Option<&str> = Some("done");
 
-/// A cluster of one, and a directory whose history is recorded.
+/// A one-member cluster, and a directory in which all file changes are recorded.
 struct Machine {
     cluster: Cluster,
     root: PathBuf,

@@ -218,21 +218,23 @@ impl Recording {
 // ---- Crashes.
 
 impl Recording {
-    /// Leaves out the crash points so far, because they belong to the preparation of a test.
+    /// Excludes all crash points recorded so far from the checks. A test calls this after its preparation.
     pub fn skip_crash_points(&mut self) {
         self.start = self.end + 1;
     }
 
     /// The positions at which to crash: just before each sync completes, and at the end of the recording. These
-    /// suffice, because changes and acknowledgements only accumulate between two syncs. Any state that a crash between
-    /// two crash points can leave is also possible at the later one, where at least the same facts must survive.
+    /// suffice, because changes and acknowledgements only accumulate between two syncs. If a crash between two crash
+    /// points can leave some state, a crash at the later point can leave that state too, and at least the same facts
+    /// must survive there.
     fn crash_points(&self) -> BTreeSet<usize> {
         let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
         syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
     }
 
-    /// For each crash point, the recording of a process that was killed there. Its unsynced changes stay in the page
-    /// cache. Each step of the iterator puts the real directory into that state, for the next process.
+    /// For each crash point, the recording of a process that was killed there. The killed process's unsynced changes
+    /// stay in the page cache. Each step of the iterator also writes the page cache's state to the real directory, so
+    /// that the next process starts from that state.
     pub fn kills(&self) -> impl Iterator<Item = Self> {
         self.crash_points().into_iter().map(|at| {
             let mut killed = Self { start: at, end: at + 1, ..self.clone() };
@@ -261,7 +263,8 @@ impl Recording {
     }
 
     /// Returns the violations of two rules:
-    /// - `verify` accepts what a power loss leaves. It gets a real directory, and the facts acknowledged until then.
+    /// - `verify` accepts each state that a power loss can leave. `verify` gets a real directory with that state, and
+    ///   the facts that were acknowledged before the power loss.
     /// - The changes of a thread are durable when the thread reports completion. The simulator's disk assumes this.
     pub fn violations(&self, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
         // The states are written to a RAM file system for speed, because opening a data directory syncs it.

@@ -37,8 +37,7 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
     strace
 }
 
-/// Returns the calls in the order in which they ended. Their positions are counted from `position`, which is assigned
-/// to the trace's first byte.
+/// Returns the calls in the order in which they ended. The first byte of `trace` has the position `position`.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
     let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
     for line in trace.lines() {

@@ -67,7 +67,7 @@ impl LocalCluster {
         })
     }
 
-    /// Fails if a member has exited and [`MemberProcess::exit_status`] has not taken its exit status.
+    /// Fails if a member has exited, unless the caller already knows that from [`MemberProcess::exit_status`].
     pub fn check(&mut self) -> Result<(), LaunchError> {
         self.members.iter_mut().try_for_each(MemberProcess::check)
     }

@@ -1,5 +1,5 @@
 //! The spellings of `etcdctl` and `redis-cli`. A spelling with a clear meaning in Ios is translated before the command
-//! line is parsed. Any other gets an error that suggests the Ios alternative.
+//! line is parsed. Every other spelling gets an error that suggests the Ios alternative.
 //!
 //! A mere synonym for a command or an option is not listed here: it is a `clap` alias.
 
@@ -104,8 +104,8 @@ const ADVICE: &[(&str, &str)] = &[
 /// default.
 const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
-    // This is not a `clap` alias, because `clap` would then suggest it for a key or value that looks similar, such
-    // as `--content`.
+    // This is not a `clap` alias, because `clap` would then suggest `--consistency` for a key or value that looks
+    // similar, such as `--content`.
     (ANY, "--consistency", Some("--read")),
     (ANY, "--consistency=l", Some("--read=leader")),
     (ANY, "--consistency=s", Some("--read=stale")),
@@ -238,7 +238,8 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     } else if let Some((length, replacement)) = translation {
         line.splice(position..position + length, replacement);
     } else if match_pattern("lock ls|list", words).is_some() && !words.iter().any(|word| word == "--") {
-        // With a command to run, `ls` is the name of a lock.
+        // `lock ls` lists the locks. But if `--` and a command follow, `ls` is the name of a lock, and the line is not
+        // translated.
         line.splice(position..position + 2, ["locks".into()]);
     } else if ios_command.is_some() {
         line[position].make_ascii_lowercase();

@@ -1,4 +1,4 @@
-//! Reads states from a target: from a single backup, from the newest one in a folder, or from an archive.
+//! Loads the state of a store from a single backup, from the newest backup in a folder, or from an archive.
 
 use super::{
     arguments::Identity,
@@ -20,9 +20,10 @@ use iosdb_store::{
 };
 use std::{io::Read, path::Path};
 
-/// No valid segment is this large. The limit bounds the memory that a damaged one takes.
+/// No valid segment is this large. The limit bounds the memory that reading a damaged segment takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
-/// A replay keeps the newest changes up to this size. An hour of a busy prefix may not fit into the memory.
+/// A replay that keeps history keeps only the newest changes, up to this many bytes. Without a limit, one hour of
+/// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
 /// The catalog of the objects with these names; `None` if there are none.
@@ -73,7 +74,7 @@ impl Archive {
         Ok(content)
     }
 
-    /// The state of a moment, or the newest one.
+    /// The state at the moment `at`, or the newest state if `at` is `None`.
     pub fn state_at(&self, at: Option<Moment>) -> Result<Backup, CommandError> {
         if let Some(catalog) = &self.catalog {
             if at.is_none()
@@ -82,7 +83,8 @@ impl Archive {
                 return Ok(backup);
             }
             let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
-            // A change with a timestamp in the future may really be older than the requested moment.
+            // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
+            // requested time. So the request is refused.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
                 && (time..end.time).contains(&moment::future())
             {
@@ -103,8 +105,9 @@ impl Archive {
         Ok(backup)
     }
 
-    /// The last plain backup, if it is newer than all of the archive. Its date does not prove that: it may come from a
-    /// member that lags, or from a wrong clock.
+    /// The last plain backup, if it is newer than the end of the archive. A later date in the backup's name does not
+    /// prove that, because the backup may come from a lagging member, or the clock may have been wrong. So the
+    /// revisions are compared too.
     fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, CommandError> {
         let time = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
         let date = dated_path(Path::new(FOLDER_SERIES), &utc(time));
@@ -132,7 +135,7 @@ impl Archive {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;
         if history_of.is_some() {
-            // The base has brought the `history_bytes` of its own cluster.
+            // Reading the base has set `history_bytes` to the value of the archived cluster. Set it back to ours.
             backup.state.service_mut().configure(&self.configuration);
         }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);

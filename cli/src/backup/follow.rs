@@ -1,4 +1,5 @@
-//! `ios backup --follow` drives a [`Follower`]. Each kind of task has a thread, so a slow one delays no other.
+//! `ios backup --follow` drives a [`Follower`]. Each kind of task has a thread, so a slow task does not delay tasks of
+//! other kinds.
 
 use super::{
     Destination,
@@ -27,7 +28,7 @@ use std::{
     thread,
 };
 
-/// A task that keeps failing is mentioned at this interval.
+/// While a task keeps failing, a warning is printed at this interval.
 const REMINDER_INTERVAL: Span = Span::secs(60);
 const THREADS: [&str; 5] =
     ["reading changes", "reporting to the cluster", "storing changes", "taking a base", "pruning"];
@@ -80,7 +81,7 @@ pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit
             return Err(CommandError::new(Exit::Invariant, "a thread of the follower has ended"));
         }
         for task in follower.poll(clock.now()) {
-            // The next round notices a thread that has ended.
+            // The send fails only if the thread has ended, which the next iteration of the outer loop detects.
             let _ = threads[thread_of(&task)].0.send(task);
         }
         if let Ok((task, done)) = finished.recv_timeout(options.read_every.into())
@@ -98,7 +99,8 @@ fn options(arguments: &Backup) -> FollowOptions {
     let default = FollowOptions::default();
     let segment_every = arguments.flush_every.unwrap_or(default.segment_every);
     let warn_after = arguments.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
-    // An idle cluster must not become overdue between two empty segments.
+    // While the cluster is idle, only empty segments keep the archive current. They must be frequent enough that the
+    // cluster does not warn about an overdue backup.
     let idle_max = if warn_after == Span::ZERO { Span::FOREVER } else { Span(warn_after.0 / 3) };
     FollowOptions {
         segment_every,
@@ -110,7 +112,7 @@ fn options(arguments: &Backup) -> FollowOptions {
     }
 }
 
-/// Finds the mistakes that no retry corrects, and returns what the folder holds.
+/// Checks for mistakes that no retry would correct, and returns the catalog of the folder.
 fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Catalog, CommandError> {
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
         let why = "--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH";
@@ -144,7 +146,8 @@ fn cluster_of(global: &Global) -> Result<ClusterId, CommandError> {
 }
 
 impl Worker {
-    /// The channels hold at most one task, because the follower waits for its end.
+    /// Starts the thread for one kind of task. The channels stay short, because the follower issues no further task of
+    /// a kind until the previous one has finished.
     #[expect(clippy::disallowed_methods, reason = "tasks block")]
     fn start(
         self,
@@ -196,7 +199,8 @@ impl Worker {
         Ok(done)
     }
 
-    /// A client stays with the first cluster that answers it, so only the first reply needs a check.
+    /// Sends a request, and connects first if necessary. A client stays with the first cluster that answers it, so the
+    /// cluster's id is checked only after the first reply.
     fn ask(&self, connection: &mut Option<Connection>, request: BackupRequest) -> Result<Bytes, CommandError> {
         if let Some(connection) = connection {
             return ask(connection, request);

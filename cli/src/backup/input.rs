@@ -12,7 +12,7 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 type Input<'a> = Box<dyn Read + 'a>;
 
-/// Whether `input` begins with `prefix`, and the whole input.
+/// Returns whether `input` begins with `prefix`, and a reader that still yields all of `input`.
 fn peek<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
     let mut first = Vec::new();
     input.by_ref().take(prefix.len() as u64).read_to_end(&mut first)?;
@@ -24,7 +24,7 @@ fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
     Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
 }
 
-/// The plain content of a file.
+/// The content of a file, decrypted and decompressed.
 pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, CommandError> {
     let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(unreadable(file))?;
     if is_encrypted {

@@ -1,4 +1,4 @@
-//! `ios backup inspect` reads every byte of a target, and shows what it holds.
+//! `ios backup inspect` reads every byte of a backup or an archive, and prints a summary of the contents.
 
 use super::{archive::Archive, file, input};
 use crate::{
@@ -47,7 +47,8 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
 struct Damage(Vec<String>);
 
 impl Damage {
-    /// Fails for an error that says nothing about the file, such as a wrong key or a broken connection.
+    /// If `result` reports a damaged file, records the message and returns `None`. Passes on every other error, such as
+    /// a wrong key or a broken connection.
     fn check<T>(&mut self, result: Result<T, CommandError>) -> Result<Option<T>, CommandError> {
         match result {
             Err(error) if error.exit == Exit::NotDone => {
@@ -72,7 +73,8 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), C
     }
 }
 
-/// The catalog of the undamaged objects. It leaves out those that a follower prunes meanwhile.
+/// The catalog of the undamaged objects. If `ios backup --follow` prunes an object before it is read, that is no error,
+/// and the object is left out.
 fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, CommandError> {
     let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();

@@ -46,7 +46,7 @@ impl Location {
         matches!(self, Self::Local(path) if path.as_os_str() == "-")
     }
 
-    /// S3 has no directories, so there the name decides.
+    /// S3 has no directories, so an S3 path counts as a folder unless it ends in `.backup` or `.base`.
     pub fn is_folder(&self) -> bool {
         match self {
             Self::Local(path) => path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"),
@@ -65,7 +65,7 @@ impl Location {
         move |error| CommandError::system(&format!("{action} {self}"), error)
     }
 
-    /// Makes a missing directory, but not its parent: that may be a volume which is not mounted.
+    /// Makes a missing directory, but not a missing parent, which may mean that a volume is not mounted.
     pub fn make_folder(&self) -> Result<(), CommandError> {
         match self {
             Self::Local(path) if !path.is_dir() => {

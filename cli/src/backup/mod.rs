@@ -70,7 +70,8 @@ const SERIES_RETRY_DELAY: Span = Span::secs(60);
 const FAILED_COPIES_MAX: usize = 6;
 /// The default of `--warn-after` for a single backup, which suits a daily job.
 const WARN_AFTER: Span = Span::secs(48 * 3600);
-/// If a backup records its position in the stream of changes, it does so within this many bytes of its start.
+/// If a backup contains its [`Point`] (its position in the stream of changes), the point is within this many bytes of
+/// the backup's start.
 const POINT_WITHIN_BYTES: usize = 1 << 20;
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
@@ -78,7 +79,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         return inspect::run(global, &archive::Archive::open(file, identity)?);
     }
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
-    // Keys of different kinds may not go together, and no retry corrects that.
+    // `age` refuses some mixes of recipient key types. No retry would correct that, so check before the first backup.
     keys::encryptor(&arguments.recipient)?;
     if arguments.follow {
         return follow::run(global, arguments, Location::of(path)?);
@@ -134,7 +135,7 @@ fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The name without a date, if the backup is one of a series.
+/// If the backup belongs to a series, returns the path of the series, which is the backup's path without the date.
 fn series_of(arguments: &Backup, path: &Path) -> Result<Option<PathBuf>, CommandError> {
     let location = Location::of(path)?;
     if location.is_folder() {
@@ -177,7 +178,8 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
 #[derive(Clone, Copy)]
 enum Destination<'a> {
     Plain(&'a Target),
-    /// The archive of this cluster. The name of a base follows from its content.
+    /// A new base in this folder, which holds the archive of this cluster. The name of a base contains its [`Point`],
+    /// so the name is known only after the copy has begun.
     Base(&'a Location, ClusterId),
 }
 

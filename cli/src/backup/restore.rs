@@ -70,7 +70,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ));
     }
     if config.members.len() > 1 {
-        // An age, and the newest state of a growing archive, would mean another moment at the next member.
+        // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
+        // select a later state on the next member. So the hint names an absolute time or a revision.
         let source = match (archive.location.is_folder(), arguments.at) {
             (false, _) => "from this file".to_owned(),
             (true, Some(Moment::Time(time))) => format!("with --at {time}"),

@@ -22,16 +22,17 @@ use ureq::{
 };
 
 pub const SCHEME: &str = "s3://";
-/// The size of the first thousand parts of an upload. Later ones are larger, because S3 accepts only 10,000.
+/// The size of each of the first thousand parts of an upload. Later parts are larger, because S3 accepts only 10,000
+/// parts.
 const PART_BYTES: usize = 5 << 20;
 /// A request fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A request is repeated after each of these delays, if the network or the server has failed.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
-/// How long a signed request is valid. That also is how far the clock of this machine may be behind.
+/// How long a signed request is valid. So the clock of this machine may be behind the server's by at most this much.
 const SIGNATURE_TTL: Duration = Duration::from_secs(900);
 
-/// An object, or the folder of the objects whose keys continue with a slash.
+/// Either the object `key`, or the folder of all objects whose keys begin with `key` and a slash.
 #[derive(Clone)]
 pub struct S3Path {
     client: Arc<Client>,
@@ -44,7 +45,7 @@ struct Client {
     credentials: Credentials,
 }
 
-/// The value of the first of these variables that has one.
+/// The value of the first of these environment variables that is set and not empty.
 fn variable(names: &[&str]) -> Option<String> {
     names.iter().filter_map(|name| std::env::var_os(name)?.into_string().ok()).find(|value| !value.is_empty())
 }
@@ -57,7 +58,7 @@ impl Client {
         let credentials = Credentials::from_env().ok_or("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
         let region = variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or("us-east-1".to_owned());
         let url = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        // The certificate of AWS does not match a host name with further dots.
+        // A bucket name with dots cannot be part of the host name, because AWS's wildcard certificate would not match.
         let style = if url.is_some() || name.contains('.') { UrlStyle::Path } else { UrlStyle::VirtualHost };
         let url = url.unwrap_or(format!("https://s3.{region}.amazonaws.com"));
         let roots = match url.split_once("://") {
@@ -134,7 +135,8 @@ impl S3Path {
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
-        // Such a path may be shortened in the URL of an object, but not in the prefix of a listing.
+        // Such a path may be normalized in the URL of an object, but not in the prefix of a listing. The listing would
+        // then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
             let why = format!("{SCHEME}{text}: no part of the path may be empty, `.` or `..`");
             return Err(CommandError::new(Exit::Usage, why));
@@ -186,7 +188,7 @@ impl<R: Read> Read for Download<R> {
     }
 }
 
-/// An object that is being written, with one part in memory. It appears only when it is complete.
+/// An object that is being written, with one part in memory. The object appears in S3 only when it is complete.
 pub struct Upload {
     path: S3Path,
     buffer: Vec<u8>,
@@ -242,7 +244,7 @@ impl Upload {
         self.send_part(self.buffer.len())?;
         let etags = self.etags.iter().map(String::as_str);
         let action = client.bucket.complete_multipart_upload(Some(&client.credentials), key, &id, etags);
-        // This request can fail with the status 200, so only the body tells.
+        // S3 may report the failure of this request with status 200, so the response body must be parsed.
         parse(client.send(&action, action.clone().body().as_bytes())?, CompleteMultipartUploadResponse::parse)?;
         self.id = None;
         Ok(self.length)

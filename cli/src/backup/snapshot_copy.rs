@@ -49,7 +49,8 @@ impl SnapshotCopy {
         &self.snapshot
     }
 
-    /// The next block, or `None` after the last one. Only `None` confirms that the copy is complete.
+    /// The next block, or `None` after the last one. The checksum is verified only then, so the caller must read until
+    /// `None`.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         let seal = self.snapshot.seal;
         if self.received_blocks == seal.blocks() {

@@ -41,7 +41,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Classifies a path. Fails if a backup must not overwrite it. Removes what killed backups have left there.
+    /// Classifies a path. Fails if a backup must not overwrite it. Also removes the `.part` files that killed backups
+    /// have left for this path.
     pub fn of(path: &Path) -> Result<Self, CommandError> {
         if let Location::S3(object) = Location::of(path)? {
             return Ok(Self::Object(object));
@@ -72,7 +73,7 @@ impl Target {
         }
     }
 
-    /// A file whose name this program has chosen.
+    /// The target for a file whose name this program has chosen. Skips the checks of [`Target::of`].
     pub(super) fn new_file(location: Location) -> Self {
         match location {
             Location::Local(path) => Self::File(path),
@@ -94,7 +95,8 @@ impl Target {
     }
 }
 
-/// Without its key, only the name tells what an encrypted file is.
+/// Whether the file is a backup. An encrypted file cannot be read without its key, so it counts as a backup if its name
+/// ends in `.backup`.
 fn holds_backup(path: &Path) -> bool {
     File::open(path).is_ok_and(is_backup)
         || path.extension() == Some("backup".as_ref()) && File::open(path).is_ok_and(is_encrypted)

@@ -9,7 +9,8 @@
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
 //! Throughput counts requests that succeed within the window. If the window has a fixed duration, these include
-//! requests that were due during the warm-up. They make up for those that are due in the window but succeed after it.
+//! requests that were due during the warm-up. Those make up for the requests that are due in the window but succeed
+//! after its end.
 
 use super::{
     cpu::{CpuTime, Servers},

@@ -112,7 +112,8 @@ fn with_cluster(
     load: &LoadOptions,
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
-    // The load stands for applications, which send only the name of their program.
+    // The load imitates applications, which send only the name of their program. So the login and host name that `ios`
+    // normally sends are left out.
     let client = ClientOptions { program: String::new(), ..client_options(global) };
     if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;

@@ -2,10 +2,9 @@
 //!
 //! ```text
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
-//! ```
-//! The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and the
-//! socket closes. The parent resumes the guard if it is suspended, and kills the remaining processes if the guard is
-//! killed. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
+//! ``` The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and
+//! the socket closes. If the guard is suspended, the parent resumes it. If the guard is killed, the parent kills the
+//! remaining processes. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
 //! The guard runs in its own session (`setsid`), without a terminal, so a password prompt on `/dev/tty` fails with an
 //! error. If the guard and the command stayed in the parent's session, they would be a background job, and the system

@@ -1,4 +1,4 @@
-//! Finds the programs that `ios` starts: the user's command, and itself.
+//! Finds the programs that `ios` starts: the user's command, and `ios` itself.
 
 use crate::exit::{CommandError, Exit};
 use rustix::{

@@ -1,4 +1,4 @@
-//! Waits for a lock, an election or a semaphore, and runs a command while it is held.
+//! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit.
 
 use super::{
     CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable, requests::check_cluster,

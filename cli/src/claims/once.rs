@@ -1,4 +1,4 @@
-//! `ios lock --once-per`: a key records the last successful run. Its lease expires when the period is over.
+//! `ios lock --once-per`: a key records the last successful run. The key's lease expires when the period is over.
 //!
 //! The cluster thus measures the period, and the hosts' clocks do not matter. The key is read and written while the
 //! lock is held. The lease is granted before the run, so that the length of a run does not delay the next one.

@@ -10,8 +10,8 @@ const PROGRAM_BYTES: u64 = 64 << 20;
 pub const MEMORY_MIN: u64 = 2 * PROGRAM_BYTES;
 
 impl ClusterFile {
-    /// The budget in bytes. The default leaves half of the limit to the page cache, and to the second copy of the state
-    /// that a member holds while it receives a snapshot.
+    /// The budget in bytes. The default is half of the container's or machine's memory. The other half is for the page
+    /// cache, and for the second copy of the state that a member holds while it receives a snapshot.
     pub fn memory_budget(&self) -> u64 {
         self.memory.unwrap_or_else(|| (memory_limit() / 2).max(MEMORY_MIN))
     }

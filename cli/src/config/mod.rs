@@ -125,8 +125,8 @@ impl ClusterFile {
     }
 
     /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. `replace` is
-    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`. So is
-    /// `[tls]`, whose certificates are for other hosts.
+    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`. `[tls]` is
+    /// also removed, because its certificates are for other hosts.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -186,7 +186,7 @@ impl ClusterFile {
     }
 
     /// Replaces the listen addresses of a member by those given in `listen`. If the member has no advertised `http` or
-    /// `etcd` address, the one in `listen` is used for that too. Fails if an address is invalid or used twice.
+    /// `etcd` address, the address in `listen` is advertised as well. Fails if an address is invalid or used twice.
     pub fn override_listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == id) else { return Ok(()) };
         let Listen { peer, client, http, etcd, metrics } = listen;

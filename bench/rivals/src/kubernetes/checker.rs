@@ -21,7 +21,7 @@ pub struct Faults {
 
 #[derive(Clone, Default)]
 struct Revision {
-    /// The hash of the key of the acknowledged write.
+    /// The hash of the key written at this revision; `None` if the write was not acknowledged.
     written: Option<u32>,
     /// The hash of the key in the event that each API server got.
     seen: [Option<u32>; API_SERVERS],
@@ -98,7 +98,8 @@ mod tests {
         Event { kv, prev_kv: Some(KeyValue::default()) }
     }
 
-    /// Lost, duplicated, reordered and wrong events of one watch. Of the writes 11 to 13, only 11 was acknowledged.
+    /// Counts the lost, duplicated, reordered and wrong events of one watch. There are writes at revisions 11 to 13,
+    /// and only the first was acknowledged.
     fn check(events: &[Event]) -> [u64; 4] {
         let (mut checker, mut reached) = (Checker::new(10), 10);
         checker.record_write(11, b"a");

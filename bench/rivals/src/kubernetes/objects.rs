@@ -47,7 +47,8 @@ impl Kind {
         key
     }
 
-    /// Random bytes that depend on the object. Its versions differ in three places; the first holds `sent_at`.
+    /// Random bytes that depend on the object. Two versions of one object differ in three places of 8 bytes each. The
+    /// first place holds `sent_at`.
     pub fn value(self, id: u64, version: u64, sent_at: Duration) -> Vec<u8> {
         let length = self.layout().2;
         let mut value = vec![0; length];
@@ -78,8 +79,8 @@ pub struct Object {
     pub revision: i64,
 }
 
-/// All objects except events, which are written only once. A write locks its object, so that compares fail only on
-/// purpose.
+/// All objects except events, which are written only once. A write locks its object, so writes never race. A compare
+/// therefore fails only if the write sends a stale revision on purpose, or is retried.
 pub struct Objects([Vec<Mutex<Object>>; 4]);
 
 impl Objects {

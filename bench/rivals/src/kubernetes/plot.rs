@@ -20,7 +20,8 @@ type Metric = fn(&Sample) -> f64;
 pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
     let values = |metric: Metric| outcomes.iter().flat_map(|outcome| &outcome.samples).map(metric);
     let highest = |metric| values(metric).fold(1.0, f64::max);
-    // Logarithmic, because the spike of an election would flatten everything else. The space above is for the legend.
+    // The axis is logarithmic, because the spike of an election would flatten everything else. The space above the
+    // lines is for the legend.
     let times = |metric| (values(metric).fold(1.0, f64::min)..highest(metric) * 4.0).log_scale();
     let (latency, lag): (Metric, Metric) = (|sample| sample.p99_ms, |sample| sample.lag_p99_ms);
     let memory: Metric = |sample| sample.memory.into_iter().max().unwrap_or(0) as f64 / MIB as f64;

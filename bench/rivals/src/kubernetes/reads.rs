@@ -15,7 +15,8 @@ use tonic::{Code, Status};
 const PAGE: i64 = 10_000;
 const COUNT_SECONDS: u32 = 60;
 const COMPACTION_SECONDS: u32 = 300;
-/// Early enough that a run of ten minutes has a second compaction, which is the first to find old versions.
+/// The first compaction finds no old versions to remove. It comes early, so that a run of ten minutes has time for a
+/// second one.
 const FIRST_COMPACTION_SECONDS: u32 = 120;
 
 /// A request for the heartbeat of a node. Revision 0 is the current one.
@@ -55,7 +56,7 @@ pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
     tasks
 }
 
-/// Waits until `due`. Returns false at once if the run is over by then.
+/// Waits until `due`. Returns false without waiting if the run will be over by then.
 async fn wait_within(run: &Run, start: Instant, due: Instant) -> bool {
     let is_within = due.max(Instant::now()) < start + run.length;
     if is_within {
@@ -84,7 +85,8 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut revision = run.stats().checker.revision();
     let mut due = start + run.scaled(FIRST_COMPACTION_SECONDS);
     while wait_within(&run, start, due).await {
-        // With `physical`, the call lasts until the compaction is done, so concurrent gets can be identified.
+        // With `physical`, the call lasts until the compaction is done, which shows the gets that overlap the
+        // compaction.
         let request = CompactionRequest { revision, physical: true };
         (revision, due) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
         run.stats().in_progress.compaction = true;
@@ -130,7 +132,7 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// At the end, reads the revision of one compaction interval ago.
+/// At the end of the run, reads a key at the revision that was current one compaction interval earlier.
 async fn read_old_revision(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     sleep_until(start + run.length - run.scaled(COMPACTION_SECONDS)).await;
     let revision = run.stats().checker.revision();

@@ -105,7 +105,8 @@ impl Stats {
         }
     }
 
-    /// Records that a member claims to lead. Counts term changes, not differences, because Ios skips term numbers.
+    /// Records that a member claims to lead. Each higher term counts as one election, however much higher it is,
+    /// because Ios skips term numbers.
     pub fn record_leader(&mut self, member: usize, term: u64) {
         if Some(term) <= self.term {
             return;
@@ -134,7 +135,8 @@ pub struct Cost {
     pub disk_bytes: f64,
 }
 
-/// Bytes that one member wrote for each byte put during these phases, by both counters.
+/// Bytes that one member wrote for each byte that clients put during these phases. Returns two values: by the
+/// per-process counters, and by the block device's counter.
 fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
     let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
     [sum(|it| it.written_bytes), sum(|it| it.disk_bytes)].map(|bytes| bytes / 3.0 / sum(|it| it.put_bytes)).into()

@@ -22,7 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Outstanding events count as lost once no event has arrived for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Watches a kind after `revision`, for ever. If the stream ends, it resumes at the next member.
+/// Watches all changes to objects of one kind after `revision`, and never returns. If the stream ends, the watch
+/// resumes at the next member.
 pub async fn watch(run: Arc<Run>, api_server: usize, kind: Kind, mut revision: i64) {
     for member in run.members.into_iter().cycle().skip(api_server + kind as usize) {
         // Ignore the error: the checker detects any lost or duplicated events.
@@ -52,7 +53,7 @@ async fn follow(
     let mut answers = grpc.streaming(requests, method, codec).await?.into_inner();
     while let Some(answer) = answers.message().await? {
         if answer.canceled {
-            // The events before a compaction will be counted as lost.
+            // Skip the revisions that were compacted. The checker counts their events as lost.
             *revision = (answer.compact_revision - 1).max(*revision);
             break;
         }

@@ -18,7 +18,7 @@ use tokio::{
 const BATCH: usize = 100;
 const CONCURRENT_BATCHES: usize = 8;
 const CLOSED_LOOP_CLIENTS: u32 = 256;
-/// Bounds the memory of the open loop. A write that waits for its turn is late, and that counts as latency.
+/// Bounds the memory of the open loop. If a write has to wait because of this limit, the wait counts as latency.
 const MAX_IN_FLIGHT: u32 = 4096;
 /// The number of pods whose lifecycles are interleaved.
 const ACTIVE_PODS: usize = 500;
@@ -65,7 +65,8 @@ async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<()
     Ok(())
 }
 
-/// Grants the lease of all events. It outlasts the run, because the checker expects one event for each revision.
+/// Grants the lease that all Kubernetes `Event` objects share. The lease outlasts the run: its expiry would delete many
+/// keys at one revision, and the checker expects one watch event for each revision.
 pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
     let request = LeaseGrantRequest { ttl: 3600 + run.length.as_secs() as i64 };
     let granted: LeaseGrantResponse = run.client.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;

@@ -181,7 +181,8 @@ impl ActiveClients {
         }
     }
 
-    /// Runs one turn of an etcd client: it sends once per connection, and reconnects after the member closes one.
+    /// Runs one turn of an etcd client: it sends once per connection, and reconnects after the member closes the
+    /// connection.
     fn run_etcd_turn(&mut self, etcd_number: usize) {
         let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.stats;
         // A client that never reads cannot tell that its connection was closed.

@@ -12,8 +12,8 @@ fn measure(bottleneck: &str) {
     let report = report(&output);
     let has_passed = report["violations"].as_array().unwrap().is_empty();
     assert_eq!(output.status.code(), Some(if has_passed { 0 } else { 8 }), "{report}");
-    // A leader that sends each batch to only one follower may take the followers in turn, which can double the
-    // capacity.
+    // A leader that sends each batch to only one follower may alternate between the followers. That uses two links or
+    // disks, and can double the capacity.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
     let highest_step = &report["steps"][4];
     assert!(highest_step["load"] == 10.0 && highest_step["window_ns"] == 1_000_000_000, "{report}");
