@@ -66,9 +66,9 @@ impl Lease {
         (shortest..=longest).contains(&self.duration) && self.clock_error_ppm <= Self::CLOCK_ERROR_PPM_MAX
     }
 
-    /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. The lease
-    /// lasts at least that long at the granting member, even in the worst case of the configured error: the leader's
-    /// clock is slow and the member's is fast.
+    /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. That period
+    /// ends no later than the lease at the granting member, even in the worst case of the configured error: the
+    /// leader's clock is slow and the member's is fast.
     pub fn safe_duration(&self) -> Span {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
         let safe_duration = u128::from(self.duration.0) * (million - error) / (million + error);
@@ -251,8 +251,8 @@ impl Configuration {
         }
     }
 
-    /// Builds the configuration of `draft`, and checks that it may follow this one, after one or more changes. If
-    /// `disks` is empty, the voting disks stay the same.
+    /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
+    /// configuration. If `disks` is empty, the voting disks stay the same.
     pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);

@@ -31,9 +31,9 @@ impl Tenant {
     }
 }
 
-/// Whether a tenant that uses `own` out of `total` may take more. Always true while `total` is below `limit`. Beyond
-/// that, a reserve of `limit / 8` is open to any tenant whose usage is less than the remaining reserve. So one flooding
-/// tenant gets `limit`, a second gets half of the reserve, and light users are still admitted.
+/// Whether a tenant may take more, if it uses `own` and all tenants together use `total`. Always true while `total` is
+/// below `limit`. Beyond that, a reserve of `limit / 8` is open to any tenant whose usage is less than the remaining
+/// reserve. So one flooding tenant gets `limit`, a second gets half of the reserve, and light users are still admitted.
 #[inline]
 pub fn has_room(own: usize, total: usize, limit: usize) -> bool {
     total < limit || own + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
@@ -90,12 +90,13 @@ impl FromIterator<(Tenant, usize)> for Shares {
     }
 }
 
-/// A token bucket for each tenant, as the time by which all its admitted work is paid for.
+/// A token bucket for each tenant. A bucket is stored as the time at which it will be full again.
 #[derive(Clone, Default, Debug)]
 pub struct TokenBuckets(BTreeMap<Tenant, Time>);
 
 impl TokenBuckets {
-    /// Charges `cost`, unless the tenant owes more than `burst`. The error says how long it has to wait.
+    /// Charges `cost`, unless the tenant's bucket needs longer than `burst` to refill. The error says how long the
+    /// tenant has to wait.
     pub fn take(&mut self, now: Time, tenant: Tenant, cost: Span, burst: Span) -> Result<(), Span> {
         if !self.0.contains_key(&tenant) {
             // A full bucket needs no entry, so the map does not grow with tenants that have left.
@@ -111,7 +112,8 @@ impl TokenBuckets {
 }
 
 /// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant
-/// keep their order. A tenant that has just been served alone has had its turn, so a second one goes first.
+/// keep their order. If the only tenant in the queue has just been served, its turn counts as over: a second tenant
+/// that arrives then goes first.
 ///
 /// Invariants: `turns` lists each lane's tenant exactly once, the first tenant in `turns` has credit, and no lane is
 /// empty.
@@ -119,7 +121,8 @@ impl TokenBuckets {
 pub struct FairQueue<T> {
     lanes: BTreeMap<Tenant, Lane<T>>,
     turns: VecDeque<Tenant>,
-    /// The item that left last had others of its tenant behind it, and no new lane has gone first since.
+    /// Whether a new lane may go ahead of the only existing lane. True if the last item to be dequeued left more items
+    /// in its lane, and no lane has been created since.
     may_overtake: bool,
     len: usize,
     bytes: usize,

@@ -9,8 +9,8 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// The configurations that a prefix of the log determines. One governs the prefix's last index. The next configuration
-/// is known too if the prefix contains the change that introduces it.
+/// The configurations that a prefix of the log determines. The current configuration governs the prefix's last index.
+/// The next configuration is known too if the prefix contains the change that introduces it.
 ///
 /// Among the committed entries of epoch e, the first change that introduces epoch e + 1 ends e. If that change is at
 /// index i, and e's window is W, then e governs everything up to i + W - 1. Other changes have no effect.
@@ -93,7 +93,7 @@ impl ConfigurationHistory {
         }
     }
 
-    /// If a new epoch begins right after `last`, returns its configuration. `last` is the prefix's last index.
+    /// If a new epoch begins right after `last`, returns that epoch's configuration. `last` is the prefix's last index.
     #[inline]
     pub fn new_configuration_after(&self, last: Index) -> Option<&Configuration> {
         self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
@@ -113,7 +113,8 @@ impl ConfigurationHistory {
         after.filter(|after| after.epoch > epoch).map(|after| after.first.minus(1))
     }
 
-    /// The history as stored in a snapshot. Each *part* is a configuration, as a change, with its first index.
+    /// The history as stored in a snapshot. Each *part* describes one epoch: the epoch's first index, and its
+    /// configuration in the form of a [`Change`].
     pub fn parts(&self) -> Vec<(Index, Change)> {
         let epochs = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
         epochs.map(|epoch| (epoch.first, epoch.as_change())).collect()
@@ -135,8 +136,8 @@ impl ConfigurationHistory {
         Configuration::new(draft).ok().map(Self::new)
     }
 
-    /// Rebuilds a history from the parts in a snapshot. Returns `None` if they are impossible for a cluster whose first
-    /// configuration is `genesis`.
+    /// Rebuilds a history from the parts in a snapshot. Returns `None` if a cluster whose first configuration is
+    /// `genesis` cannot have produced these parts.
     pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let genesis = EpochConfiguration::genesis(genesis.clone());
         let mut epochs = parts.into_iter().map(|(first, change)| match change.epoch {

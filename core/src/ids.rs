@@ -143,8 +143,8 @@ impl Epoch {
     }
 }
 
-/// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only its `node` may lead it, and
-/// only once.
+/// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only the member `node` may lead the
+/// view, and only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
     /// Increases with each election attempt. The upper bits are the epoch, so that every comparison of views compares
@@ -264,8 +264,8 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it. In a restored cluster, this is the log index plus an offset, so that
-    /// the values count from the cluster's first revision.
+    /// The index of the batch that registered it. In a restored cluster, an offset is added to the log index, so that
+    /// the numbering starts at the cluster's first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,

@@ -13,12 +13,13 @@
 //! each member can be downgraded.
 //!
 //! A new cluster has no older version to go back to. So its leader stamps the very first batch with the time of day,
-//! unless a member is known to be older. That batch has level 4, and raises the level of the state and of each data
-//! directory without a change.
+//! unless a member is known to run an older program. That batch has level 4. It raises the level of the state and of
+//! each data directory, without a configuration change.
 //!
 //! # Why an older program does no harm
 //! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So the program never
-//!   gets past that entry, like a member that loses messages. Members that have the entry refuse its links.
+//!   gets past that entry, like a member that loses messages. Members that have the entry refuse links from that
+//!   program.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
 //!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
 //!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).

@@ -42,8 +42,8 @@ macro_rules! limits {
 limits! {
     /// Entries in one answer to `Fetch`.
     FetchEntries fetch_entries = 256;
-    /// Payload bytes in one answer to `Fetch`; the last entry may exceed the limit. It is small so that answers do not
-    /// delay new commits on the same link. Catching up costs one round trip for each answer.
+    /// Payload bytes in one answer to `Fetch`; the last entry may exceed the limit. The limit is small so that answers
+    /// do not delay new commits on the same link. Catching up costs one round trip for each answer.
     FetchBytes fetch_bytes = 32 << 10;
     /// Entries in one chunk of a promise, and in one request for omitted batches.
     PromiseEntries promise_entries = 128;
@@ -60,7 +60,8 @@ limits! {
     /// Effects that wait for the disk. At this limit the replica accepts nothing more until the disk catches up, and
     /// peers retry their requests.
     WithheldEffects withheld_effects = 1 << 16;
-    /// Unsynced bytes beyond which the replica appends no records that it can fetch again later.
+    /// Unsynced bytes in the journal. Beyond this limit, the replica stops appending records that it can fetch again
+    /// later.
     DiskBacklogBytes disk_backlog_bytes = 64 << 20;
     /// Log entries that are removed in one step.
     CompactEntries compact_entries = 4096;
@@ -93,8 +94,8 @@ limits! {
     /// Bytes of the long replies that all sessions keep. All members must have the same value.
     CachedReplyBytes cached_reply_bytes = 64 << 20;
     /// Once the replies of one batch have this many bytes, the batch's remaining requests are refused without
-    /// execution. Otherwise a batch of reads of large values could need a thousand times its own size in memory. All
-    /// members must have the same value.
+    /// execution. Otherwise a batch whose requests read large values could need a thousand times its own size in
+    /// memory. All members must have the same value.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
     /// Bytes of batches that the log holds in memory. Older batches that were executed are read from the disk.
     LogMemoryBytes log_memory_bytes = 64 << 20;

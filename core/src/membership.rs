@@ -1,9 +1,9 @@
 //! The members of a cluster as an operator sees them, and the changes that an operator asks for.
 //!
 //! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
-//! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So only one of two concurrent changes
-//! succeeds, and a repeated edit is a no-op. `ios member`, `ios cluster`, etcd's membership API and the simulator
-//! all make their changes through this module.
+//! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. Each epoch number can be taken only
+//! once, so only one of two concurrent changes succeeds. An edit that is repeated after it took effect is a no-op.
+//! `ios member`, `ios cluster`, etcd's membership API and the simulator all make their changes through this module.
 
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
@@ -30,7 +30,7 @@ pub struct InForce {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BootstrapInfo {
     pub cluster: ClusterId,
-    /// The disks of its initial members, in member order.
+    /// The disks of the cluster's initial members, in member order.
     pub disks: Vec<DiskNonce>,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
@@ -241,8 +241,8 @@ impl Roster {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NotAMember(id))?;
             let new = learner(id)?;
-            // Members might reach each other through proxies, so only a different client address shows that the new
-            // disk is on another machine than the old one.
+            // Members might reach each other through proxies, so a different peer address proves nothing. Only a
+            // different client address shows that the new disk is on another machine than the old one.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
             *old = RosterDisk { addresses, ..new.clone() };

@@ -62,10 +62,10 @@ pub struct Options {
     pub reads_max: usize,
     /// Approximate memory limit for all watches, in bytes. Further watches are refused.
     pub watch_memory: usize,
-    /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
+    /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
-    /// The threshold in bytes of two more rules for taking a snapshot. Zero turns both rules off.
+    /// A threshold in bytes for two more rules, each of which triggers a snapshot. Zero turns both rules off.
     /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. If
     ///   the state exceeds 32 MiB, the log must also have grown by the state's size. This rule keeps the log on disk
     ///   and the work of a restart proportional to the state, and the cost of snapshots proportional to the writes.
@@ -76,8 +76,9 @@ pub struct Options {
     /// batches written during the transfer of a snapshot to a peer. Otherwise a newer snapshot replaces the one being
     /// sent, and the transfer starts again.
     pub length: u64,
-    /// Maximum bytes of batches in the log, enforced in the same way as `length`. By default only the disk limits
-    /// the log, so that no state is too large for its snapshots.
+    /// Maximum bytes of batches in the log, enforced in the same way as `length`. The default is so high that only the
+    /// disk limits the log. The log grows to the size of the state between two snapshots, so a lower default would not
+    /// suit large states.
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
@@ -312,9 +313,9 @@ impl Options {
         }
     }
 
-    /// The time between a leader's heartbeats: `heartbeat`, unless the lease is so short that it lapses between two
-    /// such heartbeats; then half the lease. A configuration change can introduce a lease that is too short for the
-    /// `heartbeat` of some members.
+    /// The time between a leader's heartbeats. That is normally `heartbeat`. If the lease is so short that it would
+    /// lapse between two such heartbeats, the time is half the lease instead. A configuration change can introduce a
+    /// lease that is too short for the `heartbeat` of some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
         let short_lease =
             configuration.lease().map(|lease| lease.safe_duration()).filter(|lease| *lease <= self.heartbeat);

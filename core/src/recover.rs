@@ -21,10 +21,10 @@
 //!
 //! # When acknowledged writes can be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
-//! certainty. An operator may declare that the missing disks are lost. They then count as disks that hold nothing
-//! ([`Recovery::declare_lost`]), and execution stops at the first index whose batch is missing or might be outdated. So
-//! the result is a state that the cluster has been in, or was about to reach, but the latest acknowledged writes might
-//! be missing.
+//! certainty. An operator may declare that the missing disks are lost. The missing disks then count as disks that hold
+//! nothing ([`Recovery::declare_lost`]), and execution stops at the first index whose batch is missing or might be
+//! outdated. So the result is a state that the cluster has been in, or was about to reach, but the latest acknowledged
+//! writes might be missing.
 
 use crate::{
     Node, NodeConfig, OpenError,
@@ -42,7 +42,8 @@ use crate::{
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::fmt;
 
-/// The surviving disks might not contain a phase 1 quorum, so recovery assumes that no disk has ignored a sync.
+/// The rule that tolerates disks that ignore syncs needs a phase 1 quorum. The surviving disks might not contain one,
+/// so recovery assumes that no disk has ignored a sync.
 const REQUIRED_REPORTS: RequiredReports = RequiredReports::OneOfEachPhase2Quorum;
 
 /// The content of one disk whose member is stopped.
@@ -195,8 +196,8 @@ impl<S: Service> Recovery<S> {
         Ok(())
     }
 
-    /// Executes the next index, if it is decided. The results of the other methods are final once this has returned
-    /// `None`.
+    /// Executes the next index, if it is decided. The results of the other methods are final once this method has
+    /// returned `None`.
     pub fn execute_next(&mut self) -> Option<(Index, Digest)> {
         self.select_voters();
         let (machine, history) = self.state.as_mut()?;
@@ -289,8 +290,8 @@ impl<S: Service> Recovery<S> {
     }
 }
 
-/// Whether `answers` have a batch at a later index whose view is above the view of every batch at `index`. The leader
-/// of that higher view might have decided on a different batch at `index`.
+/// Whether `answers` hold, at a later index, a batch that was accepted in a higher view than every batch at `index`.
+/// The leader of that higher view might have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();

@@ -242,9 +242,9 @@ impl Client {
         }
     }
 
-    /// Ends the overload delay of the oldest write if no sequence number is left for other writes. Otherwise the client
-    /// would send nothing during that delay. Only another write's success triggers this, so it cannot cause a retry
-    /// storm.
+    /// Ends the overload delay of the oldest write if no sequence number is left for other writes. Without this, the
+    /// client would send nothing during that delay. Only another write's success ends the delay early, so these retries
+    /// cannot become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
@@ -403,7 +403,8 @@ impl Client {
     }
 
     /// Delays an operation that an overloaded node has refused. The delay is `retry_after`, plus a jitter of up to
-    /// `retry_after`, plus `backoff`. Ends the operation instead if its deadline is at most twice that delay away.
+    /// `retry_after`, plus `backoff`. Ends the operation instead if the operation's deadline is at most twice that
+    /// delay away.
     fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
@@ -458,9 +459,9 @@ impl Client {
         }
     }
 
-    /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new one
-    /// starts. So each answer to a session request matches exactly one attempt, and proves that the cluster saw
-    /// activity in the session after that attempt was sent.
+    /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new
+    /// request with a new tag starts. So each answer to a session request matches exactly one attempt, and proves that
+    /// the cluster saw activity in the session after that attempt was sent.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);

@@ -11,13 +11,13 @@
 //! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
 //! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
 //! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if the members that
-//!    answer are at least two, and enough to commit a write. So a member that hangs does not block a client whose given
-//!    addresses differ from those that the cluster lists.
+//!    answer are at least two, and enough to commit a write. This rule helps a client whose given addresses differ from
+//!    those that the cluster lists: that client need not wait for a member that hangs.
 //! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
 //!    A cluster is then *plausible* if the endpoints that it does not account for could all be members that are down:
-//!    they must not outnumber the failures that the cluster tolerates. It is also plausible if the members that answer
-//!    are at least two, and enough to commit a write. The plausible cluster that accounts for the most endpoints is
-//!    chosen. In a tie, no cluster is chosen.
+//!    those endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if the
+//!    members that answer are at least two, and enough to commit a write. The plausible cluster that accounts for the
+//!    most endpoints is chosen. In a tie, no cluster is chosen.
 //!
 //! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
 //! because that cluster tolerates no failure. A cluster is chosen if a quorum of it answers, whatever addresses its
@@ -227,8 +227,8 @@ impl ClusterChoice {
         candidates
     }
 
-    /// Explains why no request was sent although some endpoints answer, and what to do about it. `None` if those
-    /// endpoints' answers do not explain it.
+    /// Explains why no request was sent although some endpoints answer, and suggests a remedy. `None` if the answers of
+    /// those endpoints are not the cause.
     pub fn explain_failure(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let foreign_endpoints: Vec<String> = self

@@ -64,8 +64,8 @@ pub enum ClientInput {
         /// Identifies the operation in the answer.
         operation: OperationId,
         execution_mode: ExecutionMode,
-        /// The original caller, if the client is a proxy inside a member's process. A remote
-        /// client leaves it anonymous, because the member that it connects to sets the caller.
+        /// The original caller, if the client is a proxy inside a member's process. A remote client passes an anonymous
+        /// caller, because the member that receives the request fills in the caller.
         caller: Caller,
         /// The request, as the service encodes it.
         payload: Bytes,

@@ -21,9 +21,9 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
-/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if nodes report a
-/// wrong leader. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the client
-/// continues in the ring. So between two visits to one endpoint of the ring, the client visits all others.
+/// The client visits the endpoints in a cycle, the *ring*. The client eventually finds the leader, even if nodes report
+/// a wrong leader. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the
+/// client continues in the ring. So between two visits to one endpoint of the ring, the client visits all others.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
@@ -74,8 +74,8 @@ struct Link {
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// The send time of the first request after the last answer. It is kept even if no operation still waits, so that
-    /// a dead endpoint is detected even when all deadlines are shorter than the timeout.
+    /// When the client sent its first request since the last answer arrived. This time is kept even if no operation
+    /// still waits, so that a dead endpoint is detected even when all deadlines are shorter than the timeout.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
@@ -194,8 +194,8 @@ impl Links {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// An endpoint whose connection leads to another member, although the leader may have taken over the address. The
-    /// connection must be reopened. Clears the endpoint's `is_misleading`.
+    /// An endpoint whose connection leads to a member other than the leader, although the leader may have taken over
+    /// the endpoint's address. The connection must be reopened. Clears the endpoint's `is_misleading`.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
         let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
         self.links.iter_mut().position(is_misleading).map(EndpointId)
@@ -251,8 +251,8 @@ impl Links {
 
     /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
     /// connection to use. A request is due when `endpoint` reports a leader whose address is unknown: that leader may
-    /// be a new member, or an earlier answer may have been lost. If `endpoint` reports no leader, or an earlier request
-    /// is pending, a request is due only when that earlier one has timed out.
+    /// be a new member, or an earlier answer may have been lost. While an earlier request is pending, the next one is
+    /// due only after a timeout. If `endpoint` reports no leader, the client only repeats a request that has timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let has_endpoint = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(has_endpoint) {
@@ -275,8 +275,8 @@ impl Links {
         }
     }
 
-    /// Learns the address of a member from another node. If a member has identified itself at that address, its own
-    /// word takes precedence.
+    /// Learns the address of a member from another node. If some member has already identified itself at that address,
+    /// that identification takes precedence over the report.
     pub fn learn(&mut self, node: NodeId, address: &str) -> LearnResult {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);

@@ -23,10 +23,10 @@
 //! | `Stale`                        | -                             | unknown            | unknown                  |
 //! | the client is full or closing  | not done                      | -                  | -                        |
 //!
-//! Any other refusal leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. Any
-//! answer from the client's cluster with the read's tag counts, because a tag is used for one read only, and all
-//! attempts with that tag were sent after the read was submitted. An answer that matches no request is ignored and
-//! reported as a trace event.
+//! Any other refusal leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. The
+//! client accepts a result for any attempt of a read, if the result comes from the client's cluster and has the read's
+//! tag. That is safe because a tag is used for one read only, and all attempts with that tag were sent after the read
+//! was submitted. An answer that matches no request is ignored and reported as a trace event.
 //!
 //! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the node that
 //! gets the next attempt, just before that attempt. That node might also have lost contact with the leader, without
@@ -37,20 +37,21 @@
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
 //! on the request (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write
 //! carries its remaining time, and an overloaded node refuses it with a retry delay. The client waits for that delay
-//! plus jitter, and retries within a [budget](retry_budget). If too little time would be left by then, the operation
-//! ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases its
-//! sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write waits.
-//! A write with a lost attempt keeps its number. If it then blocks all others, it is retried when a write succeeds.
-//! Lease refreshes are *urgent*: they have priority over other writes, and have [reserved sequence numbers](sending).
+//! plus jitter, and retries within a [budget](retry_budget). If too little time would be left after the delay, the
+//! operation ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases
+//! its sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write
+//! waits. A write with a lost attempt keeps its number. If that number holds the mark back until no number is left for
+//! other writes, the write is retried as soon as another write succeeds. Lease refreshes are *urgent*: they have
+//! priority over other writes, and have [reserved sequence numbers](sending).
 //!
-//! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. It needs a phase 1 quorum, which
-//! might stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a leader read,
-//! which gives the same guarantee.
+//! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. That mode needs a phase 1
+//! quorum, which might stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a
+//! leader read, which gives the same guarantee.
 //!
 //! # Why this is safe
-//! - A connection is a stream: it delivers a request at most once, and answers only while it exists. So one refusal
-//!   settles one attempt. An operation has at most one open attempt, and a second attempt follows on the same
-//!   connection only when the first is settled or lost.
+//! - A connection is a stream: it delivers a request at most once, and it delivers no answer after it has closed. So
+//!   one refusal settles one attempt. An operation has at most one open attempt, and a second attempt follows on the
+//!   same connection only when the first is settled or lost.
 //! - *Not done* is reported only if no attempt is open or lost (H15). Then no copy of the request is queued, logged or
 //!   in transit, and none ever will be.
 //! - A (session, sequence) pair belongs to one operation for ever, and a new `Client` registers a new session. So the
@@ -335,8 +336,8 @@ impl Client {
         turn.complete(operation, outcome);
     }
 
-    /// A new tag. Requests and connections share one counter, so that an answer to one is never mistaken for an answer
-    /// to another.
+    /// A new tag. Operations, watches and connections share one counter, so that the tag in an answer is never
+    /// ambiguous.
     fn next_tag(&mut self) -> Tag {
         self.last_tag.0 += 1;
         self.last_tag

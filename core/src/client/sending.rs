@@ -37,7 +37,7 @@ impl Client {
         }
     }
 
-    /// Whether the session may have expired, and none of its writes in flight may have been executed.
+    /// Whether the session may have expired, and all its writes in flight are known not to have been executed.
     fn should_abandon_session(&self, now: Time) -> bool {
         let may_have_run = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
         self.session
@@ -65,7 +65,8 @@ impl Client {
         }
     }
 
-    /// When to send a keep-alive. `None` while writes keep the session alive; writes delayed by overload do not.
+    /// When to send a keep-alive. `None` while writes keep the session alive. Writes that overload delays do not count,
+    /// so a throttled session gets keep-alives too.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))

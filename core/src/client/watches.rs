@@ -309,7 +309,7 @@ impl Client {
     pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, refusal: &Refusal) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
-        // The member and the application ended the watch concurrently. The answer to `Unwatch` follows.
+        // The member and the application ended the watch concurrently. The answer to `Unwatch` is still to come.
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
         match refusal {

@@ -52,9 +52,9 @@ pub enum Input {
     Wake,
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
-    /// The disk refuses all writes, or accepts them again. Pending operations complete only once it accepts writes,
-    /// which may never happen. A driver reports this as soon as it notices a problem, such as a deleted data directory,
-    /// because the node itself would notice only with its next write.
+    /// The disk refuses all writes, or accepts them again. Pending operations complete only once the disk accepts
+    /// writes, which may never happen. A driver reports this as soon as it notices a problem, such as a deleted data
+    /// directory, because the node itself would notice only with its next write.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,
@@ -62,8 +62,9 @@ pub enum Input {
     /// Bulk data is moving on the link to a peer, and more is in flight. The [`Outbox`](crate::wire::Outbox) tells
     /// the driver when to report this.
     Transferring { peer: NodeId },
-    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration. A
-    /// leader stamps its batches with it, and a restored cluster derives its first revision from it. It has no output.
+    /// The time of day, in nanoseconds since 1970. A driver sends this input before the other inputs of each loop
+    /// iteration, and it causes no output. A leader stamps its batches with this time, and a restored cluster derives
+    /// its first revision from this time.
     TimeOfDay { unix_ns: u64 },
 }
 
@@ -103,9 +104,10 @@ impl Output {
 
     /// Appends the output that `make` builds.
     ///
-    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. It then copies
-    /// the output with wider loads than the stores that wrote it, which stalls the processor, several times for each
-    /// request. This function avoids that: the space is reserved first, and the output is built in place.
+    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. The code then
+    /// copies the output into the vector, with loads that are wider than the stores that built the output. Store
+    /// forwarding fails for such loads, so the processor stalls several times for each request. This function avoids
+    /// that: the space is reserved first, and the output is built in place.
     #[inline(always)]
     pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));

@@ -234,7 +234,7 @@ pub enum Note {
     /// A command was refused because of overload: its expected wait in the queue was too long, or it timed out in the
     /// queue.
     Shed,
-    /// An operator asks to transfer the leadership, to change the configuration, or for a block of the state.
+    /// An operator asks for a leadership transfer, a configuration change, or a block of a snapshot.
     Admin {
         caller: Caller,
         request: Box<Admin>,
@@ -245,11 +245,12 @@ pub enum Note {
     LimitReached(Limit),
     /// An evicted batch cannot be read from the disk. A snapshot will replace it.
     BatchUnreadable { index: Index },
-    /// A request was executed that belongs in the audit log.
+    /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
     /// A request was refused because of its caller.
     Denied { caller: Caller, denial: crate::rights::Denial, request: Box<str> },
-    /// The execution of a batch with a time of day begins. Its changes get their times and authors from the batch.
+    /// The node begins to execute a batch that is stamped with a time of day. The resulting changes get their times and
+    /// authors from this batch.
     Timed { batch: Batch },
 }
 
@@ -310,19 +311,20 @@ pub enum StepDown {
 /// The rule by which a replica learned that a batch is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Learned {
-    /// It counted the acceptances itself.
+    /// The replica counted the acceptances itself.
     Counted,
-    /// It received a `Chosen` message whose view is not above the view of its own acceptance.
+    /// The replica received a `Chosen` message whose view is not above the view of the replica's own acceptance.
     Chosen,
-    /// It accepted the batch in some view, and a commit index sent in that view has reached the batch's index.
+    /// The replica accepted the batch in some view, and a commit index sent in that view has reached the batch's index.
     CommitIndex,
-    /// It fetched the committed entry from a peer.
+    /// The replica fetched the committed entry from a peer.
     Fetched,
     /// A promise reported the entry as committed.
     Recovered,
-    /// Its own journal had recorded the batch as committed.
+    /// The replica's own journal had recorded the batch as committed.
     Journal,
-    /// It accepted the batch, and received an `Accept` of the same view for an index at least one window higher.
+    /// The replica accepted the batch, and received an `Accept` of the same view for an index at least one window
+    /// higher.
     Implied,
 }
 

@@ -1,7 +1,7 @@
 //! Formats the disk of an initial member of a cluster that is restored from a backup.
 //!
-//! Each member of such a cluster starts with the same snapshot. If one had a different backup, or none, the logs would
-//! begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
+//! Each member of such a cluster starts with the same snapshot. If one member had a different backup, or none, the logs
+//! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
 //! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
 //! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
 

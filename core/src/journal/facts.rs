@@ -88,7 +88,7 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
     }
 }
 
-/// Parses the facts in a whole segment file. Skips unreadable parts, and old content in a reused file.
+/// Parses the facts in a whole segment file. Skips unreadable parts, and skips the old content of a reused file.
 pub fn contents(bytes: &Bytes) -> Vec<Extent> {
     let segment = segment::number_of(bytes);
     let mut extents = Vec::new();

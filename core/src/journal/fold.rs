@@ -5,14 +5,14 @@
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
 //! * A commit index record commits each index up to the one it names, with the batch that the index holds *at that
-//!   point of the replay*. It applies only to records between the last loss and itself, because the lost record may
-//!   have replaced an older batch.
+//!   point of the replay*. The commit index record applies only to records written since the last loss, because the
+//!   lost record may have replaced an older batch.
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
-//!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of the
-//!   incarnation that wrote it. Nor does it apply to older records that are corrupted after the repair, although these
-//!   look like repaired losses. Such corruption is detected when an index at or below the commit index has no committed
-//!   batch. In that case, no loss counts as repaired.
+//!   could have written was committed, and covered by a commit index record. `Whole` does not repair a loss among the
+//!   records of the incarnation that wrote `Whole`. Nor does `Whole` repair older records that are corrupted after the
+//!   repair, although these look like repaired losses. Such corruption is detected when an index at or below the commit
+//!   index has no committed batch. In that case, no loss counts as repaired.
 //! * The committed prefix is offered to [`Replay::spill`] as it grows. That is safe because no later record replaces a
 //!   committed batch. Of a spilled batch, only the location is kept.
 

@@ -141,7 +141,7 @@ impl Journal {
         Some(op)
     }
 
-    /// Takes the next finished read, with its batches up to the first one that is unreadable.
+    /// Takes the next finished read, with its batches. The list ends before the first unreadable batch.
     pub fn take_read_batches(&mut self) -> Option<(OpId, Vec<Batch>)> {
         self.batch_reads.finished.pop_front()
     }

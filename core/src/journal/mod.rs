@@ -14,9 +14,9 @@
 //! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
-//! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If no
-//! round starts within `seal_idle`, the seal is written alone. There is one round at a time, and no round spans two
-//! segments. So at any moment
+//! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If no round
+//! starts within `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. There is one
+//! round at a time, and no round spans two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
 //! * every record of every seal but the last is durable *and sealed*.
@@ -25,17 +25,17 @@
 //! next segment used. So the identity always lists the segment being written, and all records of older segments are
 //! durable and sealed. Each record of a segment also states how many records the previous segment has.
 //!
-//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So once the
-//! identity durably records that a snapshot has made a segment obsolete, the segment's file is reused for the next
-//! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
-//! records: each slot and record stores its segment number, numbers are never reused, and a record with an older
-//! number counts as never written. After a crash between the rename and the header write, recovery ignores the file:
-//! it is either obsolete, or not yet listed in the identity.
+//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To save that work,
+//! the file of an obsolete segment is reused for the next segment, once the identity durably records that a snapshot
+//! has replaced the old segment. The file gets a new name and header, and keeps its old content. That content cannot be
+//! mistaken for new records: each slot and record stores its segment number, numbers are never reused, and a record
+//! with an older number counts as never written. After a crash between the rename and the header write, recovery
+//! ignores the file: it is either obsolete, or not yet listed in the identity.
 //!
 //! # Torn or corrupt
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
 //! node died, and was never acknowledged. A corrupt record was durable, and may have been acknowledged. Dropping a
-//! corrupt record breaks a promise; keeping a torn one as "something unknown was here" can block the cluster.
+//! corrupt record can lose acknowledged data; keeping a torn one as "something unknown was here" can block the cluster.
 //! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any evidence of a write that happens
 //! only after the record is durable. A corrupt record is reported as *unknown* if its header or slot still has index,
 //! view and digest. Otherwise it is reported as a *loss*, which makes every index without a newer record uncertain
@@ -53,12 +53,13 @@
 //!
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
 //! them as if they were durable. If the power fails later, they are gone, even if that incarnation acknowledged them.
-//! In this journal, all that an incarnation relies on is either before the cut or in the fresh segment. The fresh
-//! segment was synced by this incarnation. The records before the cut are durable, because a slot of a later seal
-//! exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page
-//! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
-//! are readable but not on the disk. They belong to the last round or the last seal, and are copied as well. If the
-//! slots of the last seal are corrupt, an older seal is taken for the last, and more is copied than necessary.
+//! In this journal, every record that an incarnation relies on is either before the cut or in the fresh segment. The
+//! fresh segment was synced by this incarnation. The records before the cut are durable, because a slot of a later seal
+//! exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page cache
+//! only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that are
+//! readable but not on the disk. Those pages belong to the last round or the last seal, so their records are copied as
+//! well. If the slots of the last seal are corrupt, recovery mistakes an older seal for the last one, and copies more
+//! records than necessary.
 //!
 //! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
@@ -79,25 +80,26 @@
 //! # Snapshots
 //! A [`snapshot`] that the identity lists replaces every record up to the snapshot's index. The log then starts with
 //! the oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but the
-//! lost indexes cannot be mistaken for empty: all of them were committed, and the identity still has the last of them.
+//! lost indexes cannot be mistaken for empty: the identity still records the snapshot's index, and every index up to
+//! that one was committed.
 //!
 //! # A full disk
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
-//! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So on a full
-//! disk, all that fails is the creation of the *next* segment or of a snapshot. Nothing relies on either yet. The node
+//! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So a full disk
+//! can only fail the creation of the *next* segment or of a snapshot. Nothing relies on either file yet. The node
 //! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
 //! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
 //! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
-//! next segment without new space. A node that starts on a full disk retries its first segment in the same way, and has
-//! acknowledged nothing until then.
+//! next segment without new space. A node that starts on a full disk retries its first segment in the same way, and
+//! acknowledges nothing until that segment exists.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
 //! system is read-only. The driver reports that ([`Journal::set_blocked`]), and no operation completes until the disk
 //! is writable again, which may never happen. So nothing becomes durable meanwhile, and nothing is acknowledged as
-//! durable. Everything acknowledged before stays true while this process lives, because it is in memory too. When the
-//! process ends, there are two cases. Either the disk is as it was after the last completed operation, as in an
-//! ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
+//! durable. Earlier acknowledgements stay valid while this process lives, because the acknowledged data is in memory
+//! too. When the process ends, there are two cases. Either the disk is as it was after the last completed operation, as
+//! in an ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
 //! The journal does not read after opening, except for snapshots and evicted batches that peers ask for. It does not
@@ -160,7 +162,8 @@ const TIME_PER_KIB: Span = Span::millis(20);
 /// Version of every file format in this module.
 const FORMAT_VERSION: u32 = 8;
 
-/// A position in the journal. Once the ticket is durable, so is everything appended before it was taken.
+/// A position in the journal. Once the ticket is durable, so is everything that was appended before the ticket was
+/// taken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     /// How many of the records appended in this incarnation must be durable.
@@ -348,7 +351,7 @@ pub struct Journal {
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
     unsealed_since: Time,
-    /// Since when slots or commit index records have been waiting with no round in progress.
+    /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
     /// The number of the identity change that raised the level. No further record is written until it is durable.
     level_change: Option<u64>,
@@ -419,8 +422,8 @@ impl Journal {
             ..Snapshots::default()
         };
         let mut copies = tail.items;
-        // Repaired losses are not copied. The `Whole` record does not cover copies made after it, so they would count
-        // as new losses.
+        // The markers of repaired losses are not copied. A `Whole` record does not cover markers that are written after
+        // it, so the copies would count as new losses.
         copies.retain(|item| recovered.loss || *item != StoredRecord::Loss);
         let journal = Journal {
             options,
@@ -487,8 +490,8 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions of Ios below this [level](crate::level) refuse it. Later records wait until
-    /// the mark is durable. Called before writing anything that those versions cannot read.
+    /// Marks the directory so that versions of Ios that do not support this [level](crate::level) refuse to open it.
+    /// Later records wait until the mark is durable. Called before writing anything that those versions cannot read.
     pub fn require_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
@@ -588,8 +591,8 @@ impl Journal {
             || self.has_deferred_writes() && self.deferred_since.is_none()
     }
 
-    /// Writes slots without delay from now on, because the node is shutting down. With its slot, a record that is
-    /// damaged later can be identified.
+    /// Writes slots without delay from now on, because the node is shutting down. If a record is damaged later,
+    /// recovery can identify the record by its slot.
     pub fn seal_eagerly(&mut self) {
         self.options.seal = Seal::Eager;
     }

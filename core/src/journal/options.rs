@@ -32,11 +32,11 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// Once its data is synced. A corrupt record can be identified if it is older than 5 * `seal_idle` plus the time of
-    /// three syncs.
+    /// A record is durable once its data is synced. A corrupt record can be identified if it is older than 5 *
+    /// `seal_idle` plus the time of three syncs.
     Lazy,
-    /// Once its id slot, a second copy of its header, is synced too. Even the newest record can then be identified if
-    /// it is corrupt, at the price of a second sync.
+    /// A record is durable only once its id slot, a second copy of its header, is synced too. Even the newest record
+    /// can then be identified if it is corrupt, at the price of a second sync.
     Eager,
 }
 

@@ -12,7 +12,7 @@
 //! 64 view's round   72 index   80 batch digest   88 promised view's round
 //! ```
 //! A header states its own position. So a misdirected write is never mistaken for a record, and neither is a payload
-//! that imitates one. The payload (a batch) needs no checksum of its own, because its digest is in the header.
+//! that imitates a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.
 
 use crate::{
     batch::Batch,
@@ -48,9 +48,9 @@ pub enum Record {
         batch: Batch,
     },
     /// Commits everything up to `index`, using the batches that precede this record. This record needs no sync
-    /// of its own. After a loss it covers only the indexes recorded since that loss. So a recovered entry that is
-    /// not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
-    /// known to be committed.
+    /// of its own. After a loss, this record covers only the indexes recorded since that loss. So a recovered entry
+    /// that is not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is known
+    /// to be committed.
     CommitIndex {
         index: Index,
     },

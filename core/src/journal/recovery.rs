@@ -42,11 +42,11 @@ enum SlotState {
 /// The decision about a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
-    /// Keep it as written.
+    /// The record is intact, and is kept.
     Keep,
-    /// It was durable, and its header or slot still identifies it.
+    /// The record was durable and is damaged, but its header or slot still identifies it.
     Unknown,
-    /// It was never durable: it is dropped, and so is everything after it in the segment.
+    /// The record was never durable. It is dropped, together with all later records of the segment.
     Torn,
     /// A durable record was here, and it cannot be identified.
     Loss,
@@ -178,7 +178,7 @@ fn open_segment(
     Ok(None)
 }
 
-/// The number of records in a segment, as stated by its successor `next`, or by `after`, the successor of `next`.
+/// The number of records in a segment, as stated by one of the two following segments: `next`, or else `after`.
 fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> SegmentEnd {
     let begin = |segment: &OpenSegment| segment.header.begin;
     let Some(next) = next else { return SegmentEnd::Sealed };
@@ -278,8 +278,9 @@ impl<'a> SegmentReader<'a> {
         (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
     }
 
-    /// Validates the records in order, after [`Self::read_table`]. Passes each record, or what remains of it, to
-    /// `keep`, with its header if it is intact. Returns the number of records in the segment, up to the first torn one.
+    /// Validates the records in order, after [`Self::read_table`]. Passes each record to `keep`: an intact record with
+    /// its header, a corrupt one as an unknown record or a loss. Returns the number of records in the segment that
+    /// precede the first torn one.
     fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
         let (count, limit) = self.counts();
         let mut next = Some(self.header.data_offset());
@@ -307,8 +308,8 @@ impl<'a> SegmentReader<'a> {
         count
     }
 
-    /// Reads the id table. Returns the ordinal at which the newest seal with a readable slot begins. Every earlier
-    /// record is durable and sealed.
+    /// Reads the id table. Finds the newest seal that has a readable slot, and returns that seal's first ordinal. Every
+    /// earlier record is durable and sealed.
     fn read_table(&mut self) -> u32 {
         let (mut last_seal, (_, limit)) = (0, self.counts());
         for ordinal in 0..limit {
@@ -340,7 +341,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Finds the header of a record: at `next`, where the previous record ends, or at the offset in the slot. Searches
-    /// for it only if neither offset is known.
+    /// the file only if neither offset is known.
     fn locate(&mut self, ordinal: u32, next: Option<u64>, slot: Slot) -> Option<Header> {
         let by_slot = slot.header().map(|header| header.offset);
         let offsets = [next, by_slot.filter(|_| by_slot != next)];

@@ -104,7 +104,7 @@ impl SegmentHeader {
         block::decode(MAGIC, bytes)
     }
 
-    /// Offset of its data area.
+    /// Offset of the segment's data area.
     pub(super) fn data_offset(&self) -> u64 {
         data_offset(self.records)
     }

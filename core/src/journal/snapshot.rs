@@ -9,22 +9,24 @@
 //! The *stream* is the content of the snapshot: the bytes that the caller writes, and gets back.
 //!
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. That is better than to mark it valid by a rename, or by a seal in the file itself: the identity has six
-//! copies and survives the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same
-//! write that makes the snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file
-//! is a leftover that the next opening removes; after that write, older segments are removed or reused. So a crash
-//! between any two disk operations leaves either the old log, or the snapshot and the log that follows the snapshot.
+//! all blocks. The identity is a safer place for this mark than the file's name or the file itself, because the
+//! identity has six copies and survives the corruption of four. So a damaged snapshot is never mistaken for an
+//! unfinished one. The same write that makes the snapshot valid also lists the oldest segment still needed. Before that
+//! write, the snapshot file is a leftover that the next opening removes; after that write, older segments are removed
+//! or reused. So a crash between any two disk operations leaves either the old log, or the snapshot and the log that
+//! follows the snapshot.
 //!
-//! A segment is dropped only if all its records are at or below the snapshot's index. The promises in its headers are
-//! not lost with it, because the identity has them too. A *loss* in a segment (see [`super::recovery`]) may concern any
-//! index, so no segment is dropped until every loss is repaired, and the repair is durable.
+//! A segment is dropped only if all its records are at or below the snapshot's index. Dropping a segment does not lose
+//! the promises in its headers, because the identity has those promises too. A *loss* in a segment (see
+//! [`super::recovery`]) may concern any index, so no segment is dropped until every loss is repaired, and the repair is
+//! durable.
 //!
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
 //! A damaged snapshot is replaced by a new one. If the state has not changed, the new one has the same file name, and
-//! the member has no snapshot until the new one is complete. So a read error alone does not count as damage: it may be
-//! transient.
+//! the member has no snapshot until the new one is complete. Replacing a snapshot is therefore risky, so a single read
+//! error does not count as damage: the error may be transient.
 
 use super::{Identity, Journal, Replay, block::BLOCK_BYTES};
 use crate::{
@@ -47,8 +49,9 @@ const MAGIC: [u8; 4] = *b"ioSn";
 const FRAME_HEADER_BYTES: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
-/// This many obsolete files can always be kept for reuse as segments. Snapshots are not aligned with segments: for a
-/// while no file is freed, then two at once. If only one were kept, every second segment would need a new file.
+/// The journal may always keep this many obsolete files for reuse as segments. Snapshots are not aligned with segments:
+/// for a while no file is freed, and then two are freed at once. If only one were kept, every second segment would need
+/// a new file.
 const SPARES_MIN: usize = 2;
 
 /// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
@@ -244,7 +247,8 @@ impl Snapshots {
         self.to_remove.extend(others.into_iter().map(FileId::Segment));
     }
 
-    /// The oldest segment with a record above `index`. If no earlier segment has one, that is the segment `current`.
+    /// The oldest segment with a record above `index`, or the segment `current` if no earlier segment has such a
+    /// record.
     fn oldest_above(&self, index: Index, current: u64) -> u64 {
         let above = self.segments.iter().find(|(_, highest)| *highest > index);
         above.map_or(current, |(segment, _)| *segment)
@@ -275,7 +279,7 @@ impl Journal {
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
-    /// A valid snapshot is never overwritten unless it is damaged.
+    /// The file of the snapshot that the identity lists is overwritten only if that snapshot is damaged.
     pub fn draft_snapshot(&mut self, index: Index, state_hash: u64, block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");

@@ -340,7 +340,8 @@ impl Journal {
         self.deferred_since = None;
     }
 
-    /// Whether a round that starts now also writes the unwritten slots. A round that no client waits for always does.
+    /// Whether a round that starts now also writes the unwritten slots. A round that no ticket waits for always writes
+    /// them.
     fn wants_seal(&self, now: Time) -> bool {
         let has_no_waiter = self.last_urgent <= self.submitted;
         let due = self.unsealed_since + self.options.seal_delay_under_load() <= now

@@ -133,8 +133,8 @@ pub enum Admin {
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose it. The roster shows whether the change took effect. A follower that forwards writes forwards this
-    /// request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
+    /// to propose the change. The roster shows whether the change took effect. A follower that forwards writes forwards
+    /// this request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
         /// Make the change even if the failure of a new disk would then stop the cluster.
@@ -219,7 +219,7 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         /// The node that responds.
         node: NodeId,
-        /// The leader that it follows.
+        /// The leader that this node follows.
         leader: Option<NodeId>,
     },
     /// A session is open.
@@ -236,7 +236,7 @@ pub enum ClientResponse<P = Bytes> {
         session: SessionId,
         /// From the request.
         sequence: Sequence,
-        /// The revision of its change, or the current revision if it changed nothing.
+        /// The revision of the write's change, or the current revision if the write changed nothing.
         revision: Revision,
         /// The service's reply.
         payload: P,
@@ -250,7 +250,7 @@ pub enum ClientResponse<P = Bytes> {
     Read {
         /// From the request.
         tag: u64,
-        /// The revision of the state that it read.
+        /// The revision of the state that was read.
         revision: Revision,
         /// The service's reply.
         payload: P,
@@ -321,7 +321,8 @@ pub enum ClientResponse<P = Bytes> {
         /// requests, such as registrations.
         is_pending: bool,
     },
-    /// The response to `Survey`. A node leaves the payload empty. Its driver holds the response back, and fills it in.
+    /// The response to `Survey`. A node leaves the payload empty. The node's driver holds the response back, and fills
+    /// in the payload.
     Survey { tag: u64, payload: P },
 }
 
@@ -368,7 +369,7 @@ impl<P> ClientResponse<P> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DurableSnapshot {
     pub seal: SnapshotSeal,
-    /// The revision of the state in it.
+    /// The revision of the state in the snapshot.
     pub revision: Revision,
 }
 

@@ -513,7 +513,8 @@ pub struct PromiseEntry<P = Batch> {
     pub committed: bool,
     /// A record that is newer than the last accepted batch, and whose payload is lost.
     pub unknown: Option<Unknown>,
-    /// Whether it is known that no newer record of this index was lost, even if the sender's log is incomplete.
+    /// True if the sender knows that no newer record of this index was lost. That is possible even in an incomplete
+    /// log.
     pub certain: bool,
 }
 

@@ -60,14 +60,14 @@ impl fmt::Display for Role {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub node: NodeId,
-    /// The number of its current run.
+    /// The number of the node's current run.
     pub incarnation: Incarnation,
     /// The cluster's id, once it is bootstrapped.
     pub cluster: Option<ClusterId>,
     pub role: Role,
-    /// The highest view that it has promised.
+    /// The highest view that the node has promised.
     pub view: View,
-    /// The leader that it follows, or the node itself if it leads.
+    /// The leader that the node follows, or the node itself if it leads.
     pub leader: Option<NodeId>,
     /// The ids of all members.
     pub members: Vec<NodeId>,
@@ -76,11 +76,11 @@ pub struct Status {
     pub commit_index: Index,
     /// All entries up to this index are executed.
     pub applied: Index,
-    /// The last index in its log.
+    /// The last index in the node's log.
     pub last: Index,
     /// Number of requests that have changed the service's state.
     pub revision: Revision,
-    /// Hash of the state after the entry at index `applied` was executed. Zero for a user who may not monitor.
+    /// Hash of the state after the entry at index `applied` was executed. Zero for a user without the right to monitor.
     pub state_hash: u64,
     /// Number of open sessions.
     pub sessions: u64,
@@ -129,7 +129,7 @@ pub struct Usage {
     pub backup: Option<LastBackup>,
 }
 
-/// What the last program that took a backup has told the cluster.
+/// The latest backup, as reported to the cluster by the program that took it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
     /// Unknown if `ios backup --follow` has not stored anything yet.
@@ -137,16 +137,17 @@ pub struct LastBackup {
     pub overdue_at: Option<UnixTime>,
 }
 
-/// Encodes a report at the end of a message, followed by its [`LastBackup`] and [`Host::future_time`] if it has
-/// either. A cluster with older members has neither, so old and new programs read the reports of each other during an
-/// upgrade.
+/// Encodes a report as the last field of a message. If the report has a [`LastBackup`] or a [`Host::future_time`], an
+/// *extension* with both values follows. Neither value exists while a cluster has members of an older version. So
+/// during an upgrade no report has an extension, and old and new programs can read each other's reports.
 pub mod extended_report {
     use super::{Deserialize, Report, Serialize};
     use core::borrow::Borrow;
     use serde::{Deserializer, Serializer};
 
-    /// A client asks for the extension by this tag of its request, which older members accept too. Older clients
-    /// outlast an upgrade, and refuse a longer report.
+    /// A client asks for the extension by using this tag in its request. Older members accept such a request too. Other
+    /// requests get no extension, because old clients may still run after an upgrade, and they reject a report with an
+    /// extension.
     pub const TAG: u64 = 1;
 
     pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -206,11 +207,11 @@ impl fmt::Display for AlarmKind {
 /// The driver provides the strings, and the protocol ignores them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Launch {
-    /// The host name of its machine.
+    /// The host name of the member's machine.
     pub machine: String,
-    /// The full shell command that restarts it, with absolute paths.
+    /// The full shell command that restarts the member, with absolute paths.
     pub start: String,
-    /// A shell command that shuts it down.
+    /// A shell command that shuts the member down.
     pub stop: String,
     /// The absolute path of its configuration file; empty if it has none.
     pub config: String,

@@ -12,13 +12,14 @@ pub enum Topic {
     Top,
     /// Connections and watches.
     Clients,
-    /// Reports and loads. Members ask for these on their own; a client gets an empty payload.
+    /// The report and the load of each member. Only members start this survey; a client that asks gets an empty
+    /// payload.
     Overview,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SurveyMessage {
-    /// Asks for as much of the topic as `caller` may see.
+    /// Asks for the facts about `topic` that `caller` has the right to see.
     Question { number: u64, topic: Topic, caller: Caller },
     /// `part` is `None` if the sender cannot tell which rights the caller has.
     Answer { number: u64, part: Option<Vec<u8>> },

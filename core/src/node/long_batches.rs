@@ -10,8 +10,8 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Other members may execute a batch after this one, and more slowly. Their grace period is this multiple of the
-/// measured time.
+/// Other members may execute a batch later than this node, and more slowly. Their grace period is this multiple of the
+/// execution time that this node measured.
 const GRACE_FACTOR: u64 = 3;
 
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct LongBatches {
     estimated: Index,
     /// Long batches that were still unexecuted at the last check, with their estimated execution times.
     pending: VecDeque<(Index, Span)>,
-    /// End of the grace period for other members to execute the batches that this node has finished.
+    /// Until this time, other members may still be executing the batches that this node has finished.
     grace_until: Time,
 }
 

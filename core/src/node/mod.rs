@@ -251,8 +251,8 @@ impl<S: Service> Node<S> {
         let held = recovered.entries.iter().map(|entry| entry.index);
         let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
         check_gaps(last_evicted, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
-        // A candidate only adds one to the highest round seen, so the rounds of valid views stay far below twice
-        // `ROUND_MAX`.
+        // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
+        // the rounds of valid views stay far below twice `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }

@@ -9,7 +9,7 @@ use core::num::NonZeroU32;
 
 /// Burst size: an idle user accumulates up to this much time's worth of requests.
 const BURST: Span = Span::secs(1);
-/// The cost of each started KiB of a command that the limit of a user does not cover.
+/// The cost of a command that is exempt from its user's rate limit. It is charged once, and again for each full KiB.
 const EXEMPT_COST: Span = Span::millis(1);
 
 #[derive(Clone, Default, Debug)]
@@ -25,7 +25,8 @@ impl RateLimits {
         self.requests.take(now, tenant, cost, Span(BURST.0 - cost.0)).map_err(refusal)
     }
 
-    /// Admits a command at a fixed rate.
+    /// Admits a command that is exempt from its user's rate limit. Such commands have their own bucket, with a fixed
+    /// rate.
     pub fn admit_exempt(&mut self, now: Time, tenant: Tenant, bytes: usize) -> Result<(), Refusal> {
         let cost = EXEMPT_COST.times(1 + (bytes >> 10) as u64);
         self.exempt.take(now, tenant, cost, BURST).map_err(|retry_after| Refusal::Overloaded { retry_after })

@@ -20,8 +20,8 @@ pub(super) struct StateReplay<S> {
     pub snapshot_revision: Revision,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
-    /// Whether a peer can replace a damaged snapshot and the log after it. If not, the log is kept for disaster
-    /// recovery.
+    /// Whether a peer can replace a damaged snapshot and the log after it. If not, the batches after a damaged snapshot
+    /// stay in memory, because disaster recovery needs them.
     pub has_peers: bool,
 }
 

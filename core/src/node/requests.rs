@@ -106,7 +106,7 @@ impl<S: Service> Node<S> {
             return Err(Refusal::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            // Rate-limited users must keep their leases and sessions, so refreshes have a separate bucket.
+            // The rate limit must not make a user's leases and sessions expire, so refreshes have a separate bucket.
             (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
@@ -122,8 +122,9 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// The caller of a request from this member's gateway, whose sessions belong to no user. While authentication is
-    /// disabled the caller is unchanged, so that older versions can still read a level 1 log.
+    /// The caller to use for a request from this member's gateway. The gateway's sessions belong to no user, so session
+    /// requests run as the member, and writes are marked as relayed. While authentication is disabled the caller is
+    /// unchanged, so that older versions can still read a level 1 log.
     #[inline]
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
@@ -156,7 +157,8 @@ impl<S: Service> Node<S> {
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
-            // The gateway does not look up the certificate of an HTTP request without a body.
+            // This follower forwards the request, but at a limited rate. The gateway does not stop every unknown user:
+            // for an HTTP request without a body, it does not check that the certificate names a user.
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {
@@ -223,7 +225,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// The hash of the state depends on all values, so it would let a user test guesses about those of others.
+    /// The status without the state hash, unless `caller` has the right to monitor. The hash depends on all stored
+    /// values, so a user could use it to test guesses about the values of other users.
     fn status_for(&self, caller: &Caller) -> Status {
         match self.machine.service().authorize(caller.borrowed(), Action::Use(Right::Monitor)) {
             Ok(()) => self.status(),
@@ -354,8 +357,8 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
         kind.record(turn.now.since(at));
-        // The gateway sent this session command just before authentication was enabled. Make it retry: the retry
-        // carries the member's identity.
+        // The gateway sent this session command just before authentication was enabled. Make the gateway retry: the
+        // retry carries the member's identity.
         let answer = match (request, answer) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, answer) => answer,

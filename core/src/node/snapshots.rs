@@ -178,8 +178,8 @@ impl<S: Service> Node<S> {
 
     // ---- Snapshot downloads by clients.
 
-    /// The snapshot that this node offers for a backup. A node that is stopping offers none: it no longer learns the
-    /// revision of a snapshot that becomes durable.
+    /// The snapshot that this node offers for a backup. A node that is stopping offers none: such a node no longer
+    /// updates `durable_snapshot_revision`, so it might report the wrong revision.
     pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
         let seal = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
         Some(DurableSnapshot { seal, revision: self.durable_snapshot_revision })

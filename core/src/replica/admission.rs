@@ -8,17 +8,19 @@
 //!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
 //! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the send window.
 //!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
-//!   queued urgent bytes; beyond it, its commands are ordinary. A few small commands are treated as urgent too, so
-//!   that a flood of large values does not keep a client from taking a lock.
-//! - *Fair shares.* In both queues [tenants](crate::fair) take turns. So the expected wait of a command depends on the
-//!   queued bytes of its own tenant, and a flood is refused while the commands of others are admitted. While
-//!   several users write, the send window is short. Addresses do not count here: one application has many.
-//! - *Costly commands.* A short command may visit many keys. Its estimated time counts against the turns of its tenant,
-//!   and only one batch with much such work is in flight.
+//!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
+//!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
+//! - *Fair shares.* [Tenants](crate::fair) take turns, both in the urgent queue and in the ordinary queue. So the
+//!   expected wait of a command depends on the queued bytes of its own tenant, and a flood is refused while the
+//!   commands of others are admitted. While several users write, the send window is kept small, so that little of one
+//!   user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
+//!   because one application often has many addresses.
+//! - *Costly commands.* A short command may visit many keys. The command's estimated execution time is charged to its
+//!   tenant in the fair queue. At most one costly batch is in flight at a time.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
-//! other attempts (H15). Commands of one session may be executed in any order, so one may overtake another.
+//! other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
 
 use super::{
     forwarding::{self, origin_of},
@@ -55,12 +57,12 @@ const DELAY_MAX: u64 = 4;
 const BYPASS_RATIO: usize = 16;
 /// No command bypasses the queue while this many urgent commands are waiting.
 const BYPASS_MAX: usize = 16;
-/// A batch ends with the command that brings its estimated execution time to this.
+/// A batch is *costly* once its estimated execution time reaches this value. No further command is added to it.
 const COSTLY_BATCH_TIME: Span = Span::millis(10);
-/// The execution time that counts like one byte in the fair queue.
+/// In the fair queue, this much execution time costs a tenant as much as one byte.
 const BYTE_TIME: Span = Span::nanos(16);
 
-/// Estimates how long the payload of a write takes to execute. It is zero for one that touches few keys.
+/// Estimates how long the payload of a write takes to execute. The estimate is zero for a write that touches few keys.
 pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Span;
 
 /// The recipient of a command's result.
@@ -240,19 +242,19 @@ pub(super) struct Backlog {
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
-    /// The pending session requests of this node's clients. A client abandons a request that is not pending. So without
-    /// this set, each retry of a registration would open another session, and a slow keep-alive would never be
-    /// answered.
+    /// The pending session requests of this node's clients. A client abandons a slow request if the node reports, in
+    /// answer to an inquiry, that the request is not pending. So without this set, each retry of a registration would
+    /// open another session, and a slow keep-alive would never be answered.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
-    /// Until this time admission by delay applies even if the queue is no longer congested, because refused commands
-    /// are retried together.
+    /// Until this time, admission by delay applies even if the queue is no longer congested. The clients of refused
+    /// commands retry at about the same time, and would congest the queue again.
     overloaded_until: Time,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// The user of the last ordinary command that had one.
+    /// The user who sent the latest ordinary command, not counting commands without a user.
     last_user: Option<Tenant>,
-    /// The send number of the costly batch in flight. No ordinary command follows until it is acknowledged.
+    /// The send number of the costly batch in flight. No ordinary command is sent until that batch is acknowledged.
     costly_send: Option<u64>,
     /// For each group of urgent commands in flight: its send number (see [`Backlog::take_urgent`]), and its size in
     /// bytes. The send window does not count these commands.
@@ -429,7 +431,8 @@ impl Backlog {
                     || has_room(own_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
         }
         let (own, own_bytes) = self.ordinary.usage(tenant);
-        // `other_commands` is not tracked per tenant. Charge it to this tenant only if no other tenant is queued.
+        // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant is
+        // queued.
         let own = own + if own == self.ordinary.len() { other_commands } else { 0 };
         has_room(own, self.ordinary.len() + other_commands, queue_max)
             && has_room(own_bytes + own_urgent_bytes, self.bytes(), bytes_max)
@@ -470,9 +473,9 @@ impl Backlog {
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
     }
 
-    /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. They are
-    /// recorded as in flight under `number`, the *send number*. That is not a queue number, but the index of their
-    /// batch at a leader, and the number of their `Forward` message at a follower.
+    /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. The commands
+    /// are recorded as in flight under `number`, the *send number*, which is unrelated to queue numbers. At a leader,
+    /// the send number is the index of their batch. At a follower, it is the number of their `Forward` message.
     pub(super) fn take_urgent(
         &mut self,
         options: &Options,

@@ -1,13 +1,13 @@
 //! Adaptive batching delay: how long a leader holds a batch open for more requests.
 //!
-//! Clients that were answered together send their next requests together, but they arrive one by one. A batch closed at
-//! the first arrival takes one request, and the other requests wait until that batch is durable. So without a delay,
-//! every second batch would carry only a handful of requests, at the full cost of its messages and a sync on every
-//! disk. A leader therefore waits a moment for the missing requests.
+//! Clients that were answered together send their next requests together, but the requests arrive one by one. A batch
+//! closed at the first arrival takes one request, and the other requests wait until that batch is durable. So without a
+//! delay, every second batch would carry only a handful of requests, at the full cost of its messages and a sync on
+//! every disk. A leader therefore waits a moment for the missing requests.
 //!
-//! - A client is *missing* if its request was recently in progress and no new one has arrived. If none is missing, the
-//!   batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
-//!   spread. After a long pause, the first client is assumed to be alone.
+//! - A client is *missing* if its request was recently in progress and no new one has arrived. If no client is missing,
+//!   the batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
+//!   spread. After a long pause, the leader assumes that the first client to send a request is the only active one.
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
 //!   clients do not come, the latency of a request grows by half. Between distant members, one millisecond is
 //!   negligible.

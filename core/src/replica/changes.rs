@@ -10,7 +10,8 @@
 //!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
 //!   it reports that the outcome is unknown. It never sends the message again.
-//! - *Delay.* A change names the epoch that it begins, so a delayed change has no effect once another has been made.
+//! - *Delay.* A change names the epoch that it begins, so a delayed change has no effect once another change has begun
+//!   that epoch.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
@@ -42,8 +43,8 @@ pub(super) struct SentChange {
 
 impl Replica {
     /// An operator asks for a change. If it is accepted, the leader proposes it next. The operator has to read the
-    /// configuration to see whether it took effect. With `force`, the change is accepted even if the failure of one new
-    /// disk would then stop the cluster.
+    /// configuration to see whether the change took effect. With `force`, the change is accepted even if the failure of
+    /// one new disk would then stop the cluster.
     pub fn change_requested(
         &mut self,
         turn: &mut Turn,
@@ -144,7 +145,7 @@ impl Replica {
         Ok(changed)
     }
 
-    /// Whether no member is known to be too old for an entry of this level.
+    /// Whether entries of this level may be proposed: no member is known to run a version that cannot read them.
     pub(crate) fn may_use_level(&self, level: u32) -> bool {
         self.check_versions(&self.configuration, level).is_ok()
     }
@@ -206,8 +207,8 @@ impl Replica {
         }
     }
 
-    /// Whether a learner is waiting to become a voter, and has at least the entries that were committed at the
-    /// leader's older sample of the commit index, one to two election timeouts ago.
+    /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
+    /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let recent = now - self.options.election_timeout;
         self.links.status(id).is_some_and(|(status, at)| {

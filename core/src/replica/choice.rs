@@ -12,8 +12,8 @@
 //!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's, because every member
 //!      outside M has promised. Propose u's batch: any batch chosen in u or below equals it, by induction over the
 //!      views between. Propose a no-op only if no answer has an acceptance and no member has compacted k away.
-//!    - If a member has compacted k away, then k is committed. If the others then report no acceptance, or M contains a
-//!      phase 2 quorum, only a snapshot has the result.
+//!    - If a member has compacted k away, then k is committed. If the other members then report no acceptance, or M
+//!      contains a phase 2 quorum, only a snapshot has the result.
 //!
 //! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
 //! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -43,8 +43,8 @@
 //! and none can send a snapshot of k, then waiting reveals nothing more, and rule 3 alone applies. Without this
 //! exception, one damaged disk would stop a cluster of two members permanently.
 //!
-//! Members also report the digests of the last batches that they have compacted since their start. If such a digest is
-//! known, only a batch with that digest is the decision.
+//! Members also report the digests of the last batches that they have compacted since their start. If an answer has
+//! such a digest for k, only a batch with that digest can be the decision.
 
 use crate::{
     batch::Batch,
@@ -99,7 +99,7 @@ impl Decision {
     }
 }
 
-/// Which members must fully report their acceptances before an unreported acceptance counts as ruled out.
+/// Which members must report all their acceptances before a candidate may assume that no hidden acceptance matters.
 #[derive(Clone, Copy, Debug)]
 pub enum RequiredReports {
     /// This requirement is sufficient if no disk has ignored a sync.

@@ -12,10 +12,10 @@
 //!
 //! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
 //! the recovered range is committed. If a leader receives a committed batch that differs from its own proposal, or at
-//! an index where it has proposed nothing, a later view has overtaken it, and it stops leading before it stores the
-//! batch (H1). If the batch equals the leader's proposal, the leader's commit index stays correct no matter which view
-//! chose the batch: every replica that accepted in this leader's view at that index accepted that batch. With index
-//! exclusivity, the leader stops in more cases: see [`super::proposing`].
+//! an index where it has proposed nothing, a later view has overtaken the leader. The leader then steps down before it
+//! stores the batch (H1). If the batch equals the leader's proposal, the leader's commit index stays correct no matter
+//! which view chose the batch: every replica that accepted in this leader's view at that index accepted that batch.
+//! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
 
 use super::{Replica, Role, eviction::BatchRequest, log::Log, turn::Turn};
 use crate::{
@@ -35,7 +35,7 @@ const SILENT_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
 
-/// What this replica knows to be chosen, and its request for the missing batches.
+/// The indexes that this replica knows to be chosen, and its request for the missing batches.
 #[derive(Clone, Debug)]
 pub(super) struct CommitTracker {
     /// Everything up to here is chosen, whether or not the batches are here.
@@ -54,10 +54,10 @@ pub(super) struct CommitTracker {
     silent: NodeSet,
     /// When the first member was added to `silent`.
     silent_since: Time,
-    /// A fetch times out after this time or after the retry interval, whichever is longer. This is twice the time that
-    /// the last answer took, and doubles whenever an answer comes too late. Answers may be large and links slow. With a
-    /// shorter timeout, a replica would always ask another member before the answer arrives, discard the late answer,
-    /// and so load the links with the same data for ever.
+    /// A fetch times out after this time or after the retry interval, whichever is longer. The value is twice the time
+    /// that the last answer took, and doubles whenever an answer comes too late. Answers may be large and links slow.
+    /// With a shorter timeout, a replica would always ask another member before the answer arrives, discard the late
+    /// answer, and so load the links with the same data for ever.
     fetch_timeout: Span,
 }
 
@@ -294,7 +294,8 @@ impl Replica {
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
         let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
         let to = (from.0..=to.0).take(self.options.limits.fetch_entries).find(is_held).map_or(to, |at| Index(at - 1));
-        // A learner does not use the ring, because the leader judges by its requests whether it is up to date.
+        // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
+        // learner is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
@@ -326,13 +327,13 @@ impl Replica {
         })
     }
 
-    /// `node` returned no entries, or did not answer. The next request goes to the member after it.
+    /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
     fn advance_ring(&mut self, node: NodeId) {
         self.commits.ring_position = ring_step(self.me, node);
     }
 
     /// Skips `node` for [`SILENT_TIMEOUTS`] election timeouts. Otherwise the missing batches pile up during each
-    /// wait for `node`, and sending them all at once then overloads the link of the member that has them.
+    /// wait for `node`, and the member that finally sends them all at once overloads its link.
     fn mark_silent(&mut self, node: NodeId, now: Time) {
         if self.commits.silent == NodeSet::EMPTY {
             self.commits.silent_since = now;
@@ -475,9 +476,10 @@ impl Replica {
     // ---- Incomplete logs.
 
     /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
-    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed by the
-    /// answering leader, at most one window above `commit_index`, or in an earlier view. No earlier view chooses a
-    /// batch above the answering leader's recovered range, so a record that is lost there does not matter.
+    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed either by
+    /// the answering leader or in an earlier view. The answering leader's proposals are at most one window above
+    /// `commit_index`. No earlier view chooses a batch above the answering leader's recovered range, so a lost record
+    /// of an earlier view above that range does not matter.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete_log {

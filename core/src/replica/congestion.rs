@@ -11,7 +11,7 @@
 //! same probe shows which batches are lost and must be fetched.
 //!
 //! A member is also silent while it executes a batch that touches millions of keys. All members have that batch before
-//! it is executed, so each estimates the time itself.
+//! it is executed, so each member estimates the execution time itself, and tolerates silence for that long.
 //!
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
@@ -75,7 +75,7 @@ impl Replica {
     }
 
     /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
-    /// causes no election and no step-down. A broken link still does.
+    /// causes no election and no step-down. A broken link can still cause either.
     pub fn expect_pause(&mut self, now: Time, time: Span) {
         self.busy_until = now + time.min(EXECUTION_TIME_MAX);
     }
@@ -97,8 +97,8 @@ impl Replica {
             .filter(|transfer| now.since(transfer.last_activity_at) < self.options.election_timeout)
     }
 
-    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. When
-    /// an election is due, that means shortly before the leader fell silent.
+    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. The
+    /// caller asks when an election is due, so that period reaches back to shortly before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
         let recent = self.options.election_timeout.times(3);
         self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
@@ -114,8 +114,9 @@ impl Replica {
         may_be
     }
 
-    /// The highest index, at most `chosen`, that may be fetched, because no batch up to it is still in flight from the
-    /// leader. If no batch up to that index is missing here, sends a probe, whose answer raises the limit.
+    /// The highest index that may be fetched, at most `chosen`. No batch up to that index is still in flight from the
+    /// leader. If no batch up to that index is missing here, this function sends a probe, whose answer raises the
+    /// index.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.followed_leader.filter(|_| self.links.votes());
         let Some((leader, transfer)) =

@@ -1,5 +1,5 @@
-//! Delegation of phase 2: another replica runs it for the leader (`Delegate`). This module also chooses which peers are
-//! asked first to accept a batch.
+//! Delegation: another replica runs phase 2 for the leader (`Delegate`). This module also chooses which peers are asked
+//! first to accept a batch.
 //!
 //! The leader proposes one batch for each (view, index). Running phase 2 means sending the batch to the acceptors and
 //! counting their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
@@ -13,10 +13,10 @@
 //! crash at any point, and their state is volatile. A promise of a higher view ends all delegated work of a lower one.
 //!
 //! # Why it is live
-//! The leader keeps a proposal in its window until it is chosen. If a delegate takes too long, it is suspected for a
-//! while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed delegate
-//! costs time, never an index. In thrifty mode only a quorum is asked first, namely the reachable members with the
-//! lowest latency ([`super::latency`]). From the first retry on, every member is asked. A member that was left out
+//! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is suspected
+//! for a while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed
+//! delegate costs time, never an index. In thrifty mode only a quorum is asked first, namely the reachable members with
+//! the lowest latency ([`super::latency`]). From the first retry on, every member is asked. A member that was left out
 //! learns from the commit index that it lacks an entry, and fetches it.
 
 use super::{
@@ -108,8 +108,8 @@ impl Replica {
         next.unwrap_or(self.me)
     }
 
-    /// Whether any delegate would be late with this batch. A delegated batch crosses two links, one after the other,
-    /// and the leader takes the batch back after a retry interval at the latest.
+    /// Whether this batch is so large that every delegate would be late with it. A delegated batch crosses two links,
+    /// one after the other, and the leader takes the batch back after a retry interval at the latest.
     fn is_too_large_to_delegate(&self, batch: &Batch) -> bool {
         let transfer_time = || self.requests.backlog.window().time_for(2 * batch.bytes().len() as u64);
         batch.is_large() && transfer_time().is_some_and(|time| time > retry_interval(&self.options))
@@ -216,8 +216,8 @@ impl Replica {
     }
 
     /// Whether followers forward more than this leader can commit. The followers' acceptances then queue behind their
-    /// forwarded commands and seem late. If the leader then relied on a delegate or on a few acceptors, it would have
-    /// to ask other members after all for most batches.
+    /// forwarded commands and seem late. If the leader then relied on a delegate or on a few acceptors, most batches
+    /// would time out and be sent to the other members anyway.
     fn is_overloaded_by_forwards(&self, now: Time) -> bool {
         self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
@@ -328,8 +328,8 @@ impl Replica {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
-        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it does not
-        // need this delegate to learn about the batches that are committed here.
+        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it can learn of
+        // the batches that are committed here without this delegate's help.
         running.retain(|index, running| {
             let held = log.at(*index).accepted.as_ref();
             *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)

@@ -3,8 +3,8 @@
 //! Replicas that executed the same batches have the same state, unless memory was damaged, a service is not
 //! deterministic, or Ios has a bug. Nothing else in the protocol would notice: reads would be answered from a wrong
 //! state, and snapshots would spread it. So each replica records the hash of its state at every [`CHECKPOINT_EVERY`]th
-//! index, and sends the newest with its heartbeat acknowledgements. The leader compares it with its own hash at that
-//! index.
+//! index, and sends the newest of these *checkpoints* with its heartbeat acknowledgements. The leader compares the
+//! reported hash with its own hash at that index.
 //!
 //! Two hashes do not show which replica is wrong. A majority of the members decides, regardless of the quorum system.
 //! A replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
@@ -23,8 +23,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 /// The state hash is recorded at every index that is a multiple of this.
 pub const CHECKPOINT_EVERY: u64 = 64;
-/// Maximum number of checkpoints kept. A follower that is behind or ahead by more indexes than they span is not
-/// compared until the gap has closed.
+/// Maximum number of checkpoints kept. If the leader does not have the checkpoint that a follower reports, the follower
+/// is not compared until the gap between the two has closed.
 const CHECKPOINTS_MAX: usize = 128;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.

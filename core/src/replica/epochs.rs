@@ -3,31 +3,33 @@
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
 //! window of entries. The last of them is the *boundary* b. Then a new epoch begins, with views of its own, and so with
-//! an election among its own voters. In each epoch, this is the same protocol as without changes, on its own range of
-//! the log. Quorums of different epochs need not intersect.
+//! an election among its own voters. Each epoch runs the ordinary protocol on its own range of the log. Quorums of
+//! different epochs need not intersect.
 //!
 //! # The rules
 //! 1. *The boundary.* If the change is at index i and the window size is W, then b = i + W - 1. A leader proposes
-//!    nothing beyond its window, and nothing above a boundary that it knows. Its window reaches b + 1 only once it
-//!    knows that i is committed, and then it knows b. Therefore no leader of the old epoch, however outdated, proposes
-//!    anything above b.
+//!    nothing beyond its window, and nothing above a boundary that it knows. The window reaches b + 1 only once the
+//!    leader knows that i is committed, and then the leader also knows b. Therefore no leader of the old epoch, however
+//!    outdated, proposes anything above b.
 //! 2. *Entering* takes three writes, each durable before the next one begins: all entries up to b, or a snapshot of
 //!    them; a record that they are committed; the identity, with the new epoch and a promise of one of its views.
-//!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. Then it
-//!    rejects the old epoch. So a replica that rejects an epoch can serve all entries of that epoch as committed.
+//!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. After
+//!    the third write, the replica rejects the old epoch. So a replica that rejects an epoch can serve all entries of
+//!    that epoch as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier epoch is rejected like
-//!    any message of an old view. A message of a later epoch is not processed. It only proves that everything up to b
-//!    is committed, and the receiver fetches those entries. The latest `Prepare` is kept until the receiver has
-//!    entered, because the new epoch waits for the receiver's promise.
-//! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. It enters
-//!    with a promise of its own first view, and asks for promises at once, without a pre-vote.
+//!    any message of an old view. A message of a later epoch is not processed. Such a message only proves that
+//!    everything up to b is committed, and the receiver fetches those entries. The latest `Prepare` is kept until the
+//!    receiver has entered, because the new epoch waits for the receiver's promise.
+//! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. The leader
+//!    enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
 //!    that still wait for their index are confirmed again in the next epoch. Leases end with their epoch, both those
 //!    held and those granted.
 //! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
 //!    lists it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
-//!    enters like every other member, holding everything before the epoch. [`super::links`] says why its votes are not
-//!    mistaken for those of an earlier disk with its id. A leader without a vote in the next epoch steps down.
+//!    enters like every other member, holding everything before the epoch. [`super::links`] says why the new disk's
+//!    votes are not mistaken for those of an earlier disk with the same member id. A leader without a vote in the next
+//!    epoch steps down.
 //! 7. *Leaving.* A disk that has lost its vote stops when the new voters no longer need it: see [`super::learners`].
 //!
 //! # Why it is safe
@@ -35,8 +37,8 @@
 //!   voters that have entered the epoch vote on those entries, and these voters hold everything before the epoch. So a
 //!   candidate never decides an index of an earlier epoch: it starts above its commit index, and a replica that has
 //!   lost an older entry fetches that entry before it campaigns.
-//! - *A new disk* has forgotten what the lost disk accepted and promised. Both only matter in the old epoch, in which
-//!   the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
+//! - *A new disk* knows nothing of the lost disk's acceptances and promises. Those matter only in the old epoch, in
+//!   which the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
 //! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before the identity is
 //!   durable, the disk is still in the old epoch, and the replica repeats the writes of rule 2: nothing was promised in
 //!   the new epoch. If power fails everywhere after the identity is durable, the record of the second write shows that
@@ -44,18 +46,18 @@
 //! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
 //! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. Its proposals
 //!   are not above b, and those up to b are committed already, so it can only propose the same batches.
-//! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops answering
-//!   reads. With delegates, a read waits for the last proposed index. That index is b if the new epoch is active, and
-//!   at b rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of the members that answer has
-//!   accepted b, so the read waits for b as well.
+//! - *Reads at the old leader*: without delegates, the old leader is the first to know that b is committed, and stops
+//!   answering reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index
+//!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. One of
+//!   the members that answer has accepted b, so the read waits for b as well.
 //!
 //! # Why it is live
 //! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
 //! entered, none rejects the old epoch, and its voters finish it. There is one exception: the members that have entered
 //! all lose the same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of that epoch.
-//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums a single member
-//! is enough to cause this, if it fails before it has told the others that the epoch is over. Nothing false is served,
-//! but the cluster is unavailable.
+//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, one damaged
+//! member is enough to cause this, if that member fails before it has told the others that the epoch is over. Nothing
+//! false is served, but the cluster is unavailable.
 
 use super::{
     Replica, Role,

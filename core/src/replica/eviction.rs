@@ -1,8 +1,8 @@
 //! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer asks for them.
 //!
 //! The log grows to the size of the state between two snapshots. Beyond
-//! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), its oldest batches are *evicted*: the log keeps their
-//! digests and their locations in the journal.
+//! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
+//! their digests and their locations in the journal.
 //!
 //! A follower cannot evict the batches that it accepts while it waits for older batches or for a snapshot. At twice the
 //! limit it stops accepting, and fetches those batches later.
@@ -12,15 +12,16 @@
 //! an index depends on views and digests alone, and those stay. Eviction writes nothing, so a crash changes nothing. A
 //! batch that is read back must match its digest, and is committed, so it is valid in any view and at any later time.
 //!
-//! A node that opens with a damaged snapshot evicts batches without executing them. It then installs only a snapshot
-//! that covers them. A proposal that is not accepted is like a lost message.
+//! A node that opens with a damaged snapshot evicts batches without executing them. That node then installs only a
+//! snapshot that covers the evicted batches. A follower that stops accepting is safe too, because a proposal that it
+//! drops is like a lost message.
 //!
 //! # Why it is live
 //! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
 //! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
 //!
-//! A follower that stops accepting still fetches. If the leader needs its vote, the leader's commit index stays where
-//! it is, so the follower catches up and accepts a retransmission.
+//! A follower that stops accepting still fetches. If the leader needs that follower's vote, the leader's commit index
+//! cannot advance, so the follower catches up and accepts a retransmission.
 
 use super::{Replica, turn::Turn};
 use crate::{

@@ -16,9 +16,10 @@
 //! leader refuses for overload is *not done*: no other copy of the message can queue it.
 //!
 //! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
-//! when the leader rejects the message, when reporting or executing the command's index takes too long, when this
-//! replica learns of another view, or when a different batch is executed at the reported index. A client that retries
-//! learns the result of its request: sessions remember it, and a command that was queued twice is executed once.
+//! when the leader rejects the message, when the leader does not report the command's index in time, when that index is
+//! not executed here in time, when this replica learns of another view, or when a different batch is executed at the
+//! reported index. A client that retries learns the result of its request: the session remembers the result, and a
+//! command that was queued twice is executed once.
 
 use super::{
     Replica, Role,
@@ -297,7 +298,8 @@ impl Replica {
         let moved = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
-        // An urgent command that is committed waits only for this replica's lag. The leader answers a retry sooner.
+        // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
+        // answer sooner by retrying at the leader.
         let (commit_index, lag_max) = (self.known_commit_index(), self.options.election_timeout);
         let should_redirect = |command: &InFlight| {
             command.is_urgent
@@ -363,7 +365,8 @@ impl Replica {
             }
         }
         // The commands were refused, or were proposed at an index that has another batch, or were executed here before
-        // their index was known. In the last case this replica no longer has the reply, but the session remembers it.
+        // their index was known. In the last case this replica no longer has the reply, but the session remembers the
+        // reply for a retry.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
@@ -427,9 +430,9 @@ impl Replica {
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
         let is_congested = self.requests.backlog.is_congested(turn.now);
         if batch.is_large() && is_congested {
-            // The follower's acceptances wait behind the commands that it forwards. If the leader's send window took
-            // that delay for a queue of its own batches, it would shrink, and the follower would fill the link with
-            // commands that are then refused.
+            // The follower's acceptances wait behind the commands that it forwards. The leader's send window must not
+            // mistake that delay for queueing of the leader's own batches. Otherwise the window would shrink, and the
+            // follower would fill the link with commands that are then refused.
             self.requests.backlog.expect_delayed_acks();
         }
         for ((position, (caller, command)), timeout) in

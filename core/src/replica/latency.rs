@@ -11,9 +11,9 @@
 //! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
 //!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
 //!   such as a pause of the leader, favours none of them.
-//! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that answered a request late is
-//!   ranked last for a while. That period doubles each time the member is late again soon after the period ends. The
-//!   next batch sent to the member tests it again.
+//! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that answered a request late
+//!   is ranked last for a while. That period doubles each time the member is late again soon after the period ends.
+//!   After the period, the next batch that is sent to the member tests the member again.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
 //!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
 //!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently

@@ -112,7 +112,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     assert!(!harness.script.contains("GaveUpSession"));
 }
 
-/// The write with the lost attempt then blocks the session, so the other write's success ends its delay.
+/// The write with the lost attempt keeps its number and blocks the session. So it is retried as soon as o2 succeeds.
 #[test]
 fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
     let mut harness = Harness::new(1);

@@ -86,8 +86,9 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
 }
 
 /// Crashes at every point of `actions`, reopens, and cuts the power as soon as the new incarnation may send messages.
-/// Then each record in turn is corrupted, first with its slot intact, then with its slot blank. Returns how often the
-/// first case changed the recovered state, and how often the second was reported as a loss.
+/// Then each record in turn is corrupted, first with its slot intact, then with its slot blank. Returns two counts: the
+/// corruptions with an intact slot that changed the recovered state, and the corruptions with a blank slot that were
+/// reported as a loss.
 fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
     let written = batches_appended_by(actions);
     let (mut identified, mut lost) = (0, 0);

@@ -218,7 +218,7 @@ pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     }
 }
 
-/// What the incarnations so far have done, and what recovery must return.
+/// The writes of all incarnations so far. They determine the states that recovery may return.
 #[derive(Clone)]
 struct History {
     /// All records, in the order in which they were appended.
@@ -285,7 +285,7 @@ impl History {
         }
     }
 
-    /// Compares the recovered state with the history, and drops from the history what the crash has lost.
+    /// Compares the recovered state with the history, and removes the records that the crash has lost from the history.
     fn check_after_reopen(&mut self, recovered: &Recovered) {
         assert!(!recovered.loss, "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
@@ -336,7 +336,7 @@ impl Explorer {
         let Some((actions, granularity)) = self.incarnations.get(number).cloned() else { return };
         let mut actions = actions.into_iter();
         let mut pending = VecDeque::new();
-        // Each ticket comes with what it vouches for: the number of records in the history, and the promise.
+        // Each ticket is stored with the state that it covers: the number of records in the history, and the promise.
         let mut tickets: VecDeque<(Ticket, usize, View)> = VecDeque::new();
         let mut now = Time(1);
         loop {

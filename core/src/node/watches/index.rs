@@ -21,8 +21,8 @@ struct Interval<W> {
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
-    /// The number of the last search that matched in this subtree, and `last_ending` restricted to the intervals which
-    /// that search has not reported yet.
+    /// The first value is the number of the last search that matched in this subtree. The second is like `last_ending`,
+    /// but considers only the intervals that this search has not reported yet.
     last_ending_unfound: (u64, Option<usize>),
 }
 

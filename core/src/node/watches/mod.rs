@@ -5,10 +5,11 @@
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
-//!   among the watches, while the client has credit left and its send buffer is not full. Watches that
-//!   were synced go before those that are *catching up*. Within both groups, [tenants](crate::fair) take turns.
+//!   among the watches, while the client has credit left and its send buffer is not full. A watch that has only just
+//!   fallen behind is served before the watches that are *catching up*: those that started at a past revision or need
+//!   more than one read. Within both groups, [tenants](crate::fair) take turns.
 //!
-//! When many watches are far behind, they are *parked* in a [shared scan](scan) until it finds a change for them.
+//! When many watches are far behind, they are *parked* in a [shared scan](scan) until the scan finds a change for them.
 //!
 //! # Guarantees
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
@@ -17,9 +18,8 @@
 //!   in the index before the next read. If some of those changes are already freed, all watches fall behind.
 //! - *Accurate progress*: `next` is sent together with, or after, all events before it.
 //! - *No silent stall*: a watch is refused if it starts at a compacted revision, if its next events are freed, or if
-//!   its member has not followed the log for an election timeout.
-//!   Its client then continues at another member. A *stale* watch tolerates old data, so it
-//!   is kept even if its member does not follow the log.
+//!   its member has not followed the log for an election timeout. In the last case, the client continues the watch at
+//!   another member. A *stale* watch tolerates old data, so it is kept even if its member does not follow the log.
 
 mod index;
 mod scan;
@@ -48,7 +48,7 @@ const WATCH_OVERHEAD_BYTES: usize = 400;
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Each served watch counts as this many bytes against the step's limit, even if the watch has no events.
 const SERVE_COST_BYTES: usize = 128;
-/// A watch that is still behind after being served is charged this many extra bytes, because it has scanned many
+/// A watch that is still behind after being served is charged this many extra bytes, because its read has scanned many
 /// changes.
 const LONG_SCAN_COST_BYTES: usize = Limits::DEFAULT.watch_bytes_per_step / 8;
 /// How often the node checks for watches that need a progress notification.
@@ -169,7 +169,8 @@ impl Watch {
 }
 
 impl Watches {
-    /// Watches beyond `bytes_max` bytes of memory are refused, except those that fit into [its reserve](crate::fair).
+    /// Watches beyond `bytes_max` bytes of memory are refused, except those that fit into [the reserve above that
+    /// limit](crate::fair).
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }
@@ -402,7 +403,8 @@ impl Watches {
         }
     }
 
-    /// Marks every watch as behind. Some changes after `seen` are freed, so every watch has to read the history.
+    /// Marks every watch as behind. Called when some changes after `seen` were freed before they could be looked up in
+    /// the index. Those changes may have affected any watch.
     fn mark_all_behind(&mut self, revision: Revision) {
         let first = self.seen.next();
         self.seen = revision;
@@ -485,8 +487,8 @@ impl Watches {
     }
 
     /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
-    /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress
-    /// notifications, without which a client that reconnects might have to resume from a compacted revision.
+    /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress notifications.
+    /// Without them, a client that reconnects might have to resume from a compacted revision.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,

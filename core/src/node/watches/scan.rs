@@ -1,9 +1,9 @@
 //! One scan of the history for all watches that are far behind.
 //!
-//! After a failover, thousands of watches resume at old revisions, and most of them have missed nothing. If each read
-//! the history by itself, the work would be the number of watches times the number of changes. Instead such watches are
-//! *parked*. One scan looks each change up in the index of watched keys. A parked watch advances with the scan until a
-//! change affects it, and then reads its events as usual.
+//! After a failover, thousands of watches resume at old revisions, and most of them have missed nothing. If each watch
+//! scanned the history by itself, the work would be the number of watches times the number of changes. Instead such
+//! watches are *parked*. One scan looks each change up in the index of watched keys. A parked watch advances with the
+//! scan until a change affects it, and then reads its events as usual.
 
 use super::{WatchId, Watches};
 use crate::{
