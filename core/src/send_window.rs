@@ -16,10 +16,11 @@
 //!   trip, so that the next sample sees an empty queue. Periods are aligned to the clock, so all send windows of a
 //!   member drain together.
 //! - When both directions of a link are busy, they *share* one round trip. If one send window then permitted more
-//!   delay, it would starve the other, so both permit the same delay. Their base delay also does not expire, because a
-//!   new sample of it would include the other direction's queue.
-//! - Bytes in flight cannot be overtaken. So while several users write, the send window is *short*: it permits a
-//!   fraction of the target delay, and a flood waits in the fair queue instead.
+//!   delay, it would starve the other, so both permit the same delay. The base delay of a shared round trip does not
+//!   expire, because a new sample would include the other direction's queue.
+//! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
+//!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
+//!   where other users can overtake it.
 //!
 //! A send window only delays sending. Safety does not depend on it.
 
@@ -29,8 +30,8 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// The smallest send window in bytes. It is also added to the size that is derived from the rate, so that
-/// senders with a common bottleneck converge to equal shares.
+/// The smallest send window in bytes. This amount is also added to the window size that is derived from the rate, so
+/// that senders with a common bottleneck converge to equal shares.
 pub const WINDOW_MIN: u64 = 4 << 10;
 /// The send window before the first sample, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
@@ -60,9 +61,9 @@ pub(crate) struct SendWindow {
     /// Bytes per second; zero before the first sample.
     rate: u64,
     /// The bottleneck's rate in bytes per second, from the last flight that saturated the bottleneck; `None` before the
-    /// first such flight. Other flights may only raise the rate. Admission control estimates the queueing delay from
-    /// this rate, so the rate rises in small steps: if the bytes ahead of a flight were almost done, the flight's
-    /// sample is several times too high.
+    /// first such flight. Other flights may only raise the rate. The rate rises in small steps, because admission
+    /// control estimates the queueing delay from it, and one sample can be several times too high. That happens if the
+    /// bytes ahead of a flight were almost through the bottleneck when the flight was sent.
     bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,

@@ -75,7 +75,8 @@ impl fmt::Display for ParseTimeError {
 
 impl core::error::Error for ParseTimeError {}
 
-/// RFC 3339, with optional seconds. The zone is required: with a wrong guess, a revert would be off by hours.
+/// RFC 3339, with optional seconds. The zone is required: if the parser guessed it wrongly, a revert to that time would
+/// be off by hours.
 impl FromStr for UnixTime {
     type Err = ParseTimeError;
 

@@ -1,13 +1,14 @@
 //! The state of a leader in its view, and the log time that it issues.
 //!
 //! # Log time
-//! Each client batch carries a timestamp, the log time. A leader starts from the log time that it finds once the
-//! recovered range is applied, and adds its own monotonic time since then, in steps of at most [`STAMP_STEP_MAX`]. It
-//! does not start from a stamp that an earlier leader may have issued and lost, so no time is counted twice (H13).
-//! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
-//! can send a keep-alive. So log time may lag behind real time, and runs ahead of it only by the rate error of the
-//! clocks. A stamp also records the leader's view and the index from which the leader counted time, because the batch
-//! may be committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//! Each client batch carries a timestamp, the log time. A new leader starts from the log time of its state after it has
+//! applied the recovered range. It adds the time that has passed on its own monotonic clock since then, in steps of at
+//! most [`STAMP_STEP_MAX`]. The leader does not start from a stamp that an earlier leader may have issued and lost, so
+//! no time is counted twice (H13). Because the steps are bounded, a leader that resumes after a suspension does not
+//! expire every session before clients can send a keep-alive. So log time may lag behind real time, and runs ahead of
+//! it only by the rate error of the clocks. A stamp also records the leader's view and the index from which the leader
+//! counted time, because the batch may be committed after batches of another leader
+//! ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
     Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
@@ -49,7 +50,7 @@ pub(super) struct Leader {
     pub(super) window: Window,
     /// When this node became the leader.
     pub(super) elected_at: Time,
-    /// Whether the members that had promised by then contain a phase 2 quorum.
+    /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
     pub(super) was_elected_by_phase2_quorum: bool,
     /// The number of the last heartbeat sent. It has nothing to do with the round of a view.
     pub(super) round: u64,
@@ -96,7 +97,7 @@ pub(super) struct Leader {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ack {
     pub(super) round: u64,
-    /// When it arrived.
+    /// When the acknowledgement arrived.
     pub(super) received_at: Time,
     /// When the follower was last heard: the arrival of this acknowledgement, or of later bulk data.
     pub(super) heard_at: Time,

@@ -8,9 +8,9 @@
 //!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
-//! epoch is committed. A phase 2 quorum of the new voters has accepted that entry, so each member of that quorum has
-//! entered the epoch and holds everything before it. Until then, the removed disks might be the only ones that can
-//! finish the old epoch. Every leader proposes that first entry, even without clients.
+//! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
+//! quorum has entered the epoch and holds all earlier entries. Until then, the removed disks might be the only ones
+//! that can finish the old epoch. Every leader proposes that first entry, even without clients.
 //!
 //! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
 //! leader promotes a disk only if the disk has reported, in the leader's epoch, that it is waiting to become a voter. A
@@ -62,7 +62,7 @@ impl Replica {
             self.commits.note_commit_index(status.commit_index);
             self.fetch_if_missing(turn, from);
         }
-        // A learner may fetch from another member. The leader then sees none of its requests, only its status.
+        // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
         let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind =
             matches!(&self.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
@@ -126,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// The time since the last contact with the disk that votes for `id`. It is taken from that disk's heartbeat
-    /// acknowledgements or, if there are none, from the state of its link.
+    /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
+    /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };

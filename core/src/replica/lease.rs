@@ -3,11 +3,12 @@
 //! [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
-//! 1. A member that acknowledges a heartbeat *grants* a lease to the sender: it promises no view of any other node for
-//!    the lease's duration, measured on its own clock from when it received the heartbeat. In that time it answers no
-//!    `Prepare`, supports no pre-vote, and starts no candidacy.
-//! 2. A member that has just started may have acknowledged anything before, so it waits for the same duration after its
-//!    start.
+//! 1. A member that acknowledges a heartbeat *grants* a lease to the sender: for the lease's duration, the member
+//!    promises only views of that sender. The member measures the duration on its own clock, from when it received the
+//!    heartbeat. In that time it answers no other node's `Prepare`, supports no other node's pre-vote, and starts no
+//!    candidacy.
+//! 2. A member that has just started may have granted a lease before the restart, and does not know to whom. So it
+//!    promises no new view for the same duration after its start.
 //! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
 //!    answers reads alone for [`Lease::safe_duration`](crate::configuration::Lease::safe_duration),
 //!    measured on its own clock from when it *sent* the round. It records a read index, as for other leader reads, and
@@ -21,17 +22,18 @@
 //! delegates may know before the leader that a batch is chosen. Waiting for the index to be applied delays the read,
 //! but does not make its result stale.
 //!
-//! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. It intersects
-//! the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each intersects
-//! every phase 2 quorum.) Take a member m of both, and its first promise above v. It acknowledged the round before that
-//! promise, because afterwards it would have refused. If m is the leader of v, or promised a later view of that leader,
-//! then v has no leader any more, and its lease is void. Otherwise rule 1 delayed m's promise:
+//! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. That quorum
+//! intersects the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each
+//! intersects every phase 2 quorum.) Take a member m of both, and its first promise above v. m acknowledged the round
+//! before that promise, because afterwards it would have rejected the heartbeat. If m is the leader of v, or promised a
+//! later view of that leader, then v has no leader any more, and its lease is void. Otherwise rule 1 delayed m's
+//! promise:
 //! - m answered a `Prepare`, or started a candidacy itself. A grant does not keep m from following the leader of a
 //!   higher view, but there was no such leader yet, because leading takes the promises of a phase 1 quorum.
 //! - m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats of v
 //!   only. If it crashed in between, rule 2 applies.
-//! - Its grant had not been released. Only the leader of v releases it, after it has stopped leading. m accepts the
-//!   release only while v is its highest promise, so a release cannot end a grant to a later view.
+//! - m's grant had not been released. Only the leader of v releases the grant, and only after it has stopped leading. m
+//!   accepts the release only while v is its highest promise, so a release cannot end a grant to a later view.
 //!
 //! So the whole duration passed on m's clock between receiving the round and promising more than v. The round was
 //! received after it was sent. By the bound on clock errors, more than the safe duration has then passed on the
@@ -47,8 +49,8 @@
 //! - *Late, lost and repeated messages*: acknowledgements carry the view and the round, and a round is timed from when
 //!   it was sent. A heartbeat received late or twice only binds the member for longer than necessary.
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
-//!   relies on nothing granted to the old one. Its followers may promise the new view, because their grants are to the
-//!   same leader.
+//!   relies on nothing granted to the old one. Its followers may promise the new view at once, because their grants are
+//!   to the same leader.
 //! - *A leader that installs a snapshot*, or is overtaken, steps down first. Reads that its lease has confirmed, and
 //!   that still wait for their index, are then refused like all other reads.
 //! - *Quorum reads* ask a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls back
@@ -89,7 +91,7 @@ impl Grants {
         Self { started_at: None, last: None }
     }
 
-    /// Ends the grant to `leader`, which has released it.
+    /// Ends the grant to `leader`, because that leader has released its lease.
     pub(super) fn release(&mut self, leader: NodeId) {
         self.last = self.last.filter(|(granted, _)| *granted != leader);
     }

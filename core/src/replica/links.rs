@@ -11,15 +11,17 @@
 //! 2. A member is *complete*, and starts the protocol, once *every* member has reported that it has persisted the same
 //!    list and id, or once one complete member has sent `Hello`.
 //!
-//! A bootstrapped disk never joins another cluster. Completeness need not be stored: only a complete node makes a
-//! promise above [`View::ZERO`], and a node without such a promise has not voted yet.
+//! A bootstrapped disk never joins another cluster. Completeness need not be stored. Only a complete node makes a
+//! promise above [`View::ZERO`], so such a promise proves completeness after a restart. A node without one has not
+//! voted yet, and can safely repeat step 2.
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
 //! a change lists. A disk of the same cluster without a vote is a *learner*: either a disk that was removed, or a new
-//! disk that has joined, under the id of a lost disk or any other id. A new disk knows the bootstrap, which an emptied
-//! directory does not. A learner follows the log and serves it ([`super::learners`]). A link belongs to the disk that
-//! last sent `Hello` on it, and votes that arrive on the link count only if that disk has a vote.
+//! disk that has joined, under the id of a lost disk or any other id. A new disk that has joined knows the list and the
+//! cluster id of the bootstrap; an emptied directory does not. A learner follows the log and serves it
+//! ([`super::learners`]). A link belongs to the disk that last sent `Hello` on it, and votes that arrive on the link
+//! count only if that disk has a vote.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
@@ -27,8 +29,8 @@
 //! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Answers without a
 //!   view carry their request's number. That number includes the epoch, so no late answer to the old disk matches a
 //!   request of the new disk ([`Replica::rebase_request_numbers`]).
-//! - *Each end* of a link goes by its own epoch. If the epochs differ, the end that is behind learns of a later view,
-//!   and catches up before it votes again.
+//! - *Each end* of a link decides by its own epoch which disks vote. If the epochs differ, the end that is behind
+//!   learns of a later view, and catches up before it votes again.
 //! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
 //!   ignored until the next handshake, but no vote is counted that was not sent.
 
@@ -249,7 +251,8 @@ impl Links {
         }
     }
 
-    /// Records a valid `Hello`. Returns whether it binds the link to a disk to which the link was not bound before.
+    /// Records a valid `Hello`. Returns whether the `Hello` binds the link to a new disk: the link was unbound, or
+    /// bound to another disk.
     fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
         let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
@@ -440,7 +443,7 @@ impl Replica {
     }
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        // A new cluster reaches this level without a reconfiguration, so only the journal records it.
+        // A new cluster reaches `INSIGHT_LEVEL` without a reconfiguration, so only the journal records that level.
         let marked = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
         let level_min = marked.unwrap_or(0).max(self.log.history().level());
         let rules = (level_min, self.epoch(), turn.now - self.options.heartbeat);
@@ -554,7 +557,7 @@ impl Replica {
             LinkRefusal::Incarnation => true,
             // If this disk has learned the bootstrap meanwhile, the refusal is void: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.bootstrapped,
-            // The sender may not have heard yet that this disk has replaced the one that it knows as the voter.
+            // The sender may not have heard yet that this disk has replaced the previous voter.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
             _ => self.links.bootstrap.is_none(),
         };

@@ -12,8 +12,8 @@
 //!   never decreases;
 //! - a committed batch is never replaced, nor is another batch accepted at its index;
 //! - the accepted view at an index never decreases;
-//! - an `unknown` (a lost record of which only the header survived) is newer than the `accepted` beside it. The batch
-//!   in `accepted` must then be neither executed nor reported as the newest acceptance.
+//! - if an entry has an `unknown` (a lost record of which only the header survived), that record is newer than the
+//!   entry's `accepted`. The batch in `accepted` must then be neither executed nor reported as the newest acceptance.
 
 use crate::{
     audit::{self, AuditResult},
@@ -31,8 +31,8 @@ use core::mem;
 /// The largest gap that a replica leaves in its log. Options can only lower this limit.
 const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
 
-/// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
-/// records in the largest segment. A data directory that has lost more records is of no use to its cluster.
+/// The additional gap allowed between recovered entries when the lost records cannot be identified. The value is the
+/// number of records in the largest segment. A data directory that has lost more records is of no use to its cluster.
 const LOST_RECORDS_MAX: u64 = 1 << 24;
 
 /// A gap between two neighbouring indexes in a journal, too large for any replica to have written.
@@ -43,8 +43,9 @@ pub struct LogGap(pub Index, pub Index);
 /// is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed. `loss` says
 /// whether records were lost that recovery cannot identify.
 ///
-/// A replica records every index it holds, none of them more than [`GAP_MAX`] above those recorded before. So unless
-/// records were lost, neighbours are at most that far apart, and the commit index is not above the last entry.
+/// A replica records every index that it holds, and never records an index more than [`GAP_MAX`] above the highest one
+/// recorded before. So unless records were lost, neighbours are at most that far apart, and the commit index is not
+/// above the last entry.
 pub fn check_gaps(
     base: Index,
     held: impl Iterator<Item = Index>,
@@ -90,7 +91,7 @@ pub struct Acceptance {
     /// Whether the acceptance replaced a lost record (an `unknown`).
     pub repaired: bool,
     /// Whether the acceptance made the entry committed. That happens if this replica knew the batch to be committed,
-    /// and then lost its body.
+    /// and then lost the body of the batch's record.
     pub committed: bool,
 }
 
@@ -102,7 +103,7 @@ pub struct Log {
     /// The digests of the most recently compacted batches, at most a window of them. A candidate that has not committed
     /// those indexes compares the digests with what it accepted there. See [`choice`](super::choice).
     compacted_digests: VecDeque<Digest>,
-    /// The entries from `first` on whose batches are on the disk only. None is above the commit index.
+    /// The oldest entries, starting at `first`. Their batches are on the disk only. None is above the commit index.
     evicted: VecDeque<EvictedBatch>,
     /// The entries after the evicted ones.
     entries: VecDeque<LogEntry>,
@@ -321,7 +322,7 @@ impl Log {
             return Err(Diverged(index));
         }
         let repaired = entry.unknown.is_some();
-        // The replica knew this batch to be committed and had lost its body. Now it has both again.
+        // The replica knew this batch to be committed, but had lost the record's body. Now it has the batch again.
         let committed = lost_commit.is_some() && !entry.committed;
         match &mut entry.accepted {
             Some((_, held)) if entry.committed && held.digest() != batch.digest() => return Err(Diverged(index)),

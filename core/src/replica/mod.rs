@@ -116,7 +116,7 @@ use transfer::Handover;
 use turn::{Effect, Turn, WithheldEffects};
 use view_change::{Candidate, LeaderProgress, PreCandidate};
 
-/// The protocol state of one replica. Its durable part has been handed to the journal.
+/// The protocol state of one replica. The part that must be durable has been handed to the journal.
 #[derive(Clone, Debug)]
 pub struct Replica {
     me: NodeId,
@@ -167,7 +167,8 @@ pub struct Replica {
     fetched_batches: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
     candidacy_timeouts: u32,
-    /// Whether this node has skipped an election since it last heard from a leader, because others may be less behind.
+    /// Whether this node has skipped an election since it last heard from a leader. A node that is far behind skips
+    /// one, because another member may lag less.
     has_deferred: bool,
     progress: LeaderProgress,
     timers: Timers,

@@ -1,14 +1,15 @@
 //! A candidate fetches the batches that promises have omitted (`BatchesAsk`, `Batches`).
 //!
 //! An election transfers digests instead of large batches. [`super::choice`] decides each index from the digests, and
-//! the candidate fetches only the decided batches that it lacks, each from one member. Meanwhile it keeps the other
-//! members from starting another election. It keeps the batches until there is a leader, so the next candidacy need not
-//! fetch them again.
+//! the candidate fetches only the decided batches that it lacks, each from one member. Meanwhile the candidate's
+//! requests stop the other members from starting another election. The fetched batches are kept until there is a
+//! leader, so the next candidacy need not fetch them again.
 //!
 //! # Why it is safe
 //! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the promises of
-//! the present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
-//! does not lead, and the next candidacy decides from other promises. A crash loses the batches and nothing else.
+//! the present candidacy have decided. So it may come from any member, view or time. If the members that hold the batch
+//! fail, the candidate does not lead, and the next candidacy decides from other promises. A crash loses the batches and
+//! nothing else.
 
 use super::{Replica, Role, commit::next_after, eviction::BatchRequest, turn::Turn, view_change::Candidate};
 use crate::{
@@ -54,8 +55,9 @@ impl Replica {
         }
     }
 
-    /// Asks one member for those of the first missing batches that it holds. That member is the next one after
-    /// `last_asked` among the holders of the very first missing batch.
+    /// Asks one member for missing batches. Among the holders of the first missing batch, that member is the next one
+    /// after `last_asked`. The request considers the first `promise_entries` missing batches, and names those that the
+    /// member holds.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
@@ -69,7 +71,7 @@ impl Replica {
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }
 
-    /// Retries a request whose answer is lost. Until that is due, an empty request shows all members that this
+    /// Retries a request whose answer is lost. Until the retry is due, an empty request shows all members that this
     /// candidate is alive.
     pub(super) fn retry_omitted(&mut self, turn: &mut Turn) {
         let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role

@@ -9,9 +9,10 @@
 //! no phase 1 quorum has seen. So a new leader first proposes W no-ops there, as ordinary proposals that obey the
 //! window (H9).
 //!
-//! That is enough only if the earlier leader advanced its window solely on commits of its own view, because those are
-//! the commits that the phase 1 quorum has seen. So a leader steps down if it fetches a committed entry above its
-//! recovered range: a later view may have committed that entry, even if it is the same no-op.
+//! W no-ops are enough only if the earlier leader advanced its window solely on commits of its own view, because the
+//! new leader's phase 1 quorum has seen those commits. So a leader steps down if it fetches a committed entry above its
+//! recovered range: a later view may have committed that entry, even if the entry equals a no-op that this leader has
+//! proposed there.
 
 use super::{
     Replica, Role,
@@ -125,7 +126,7 @@ impl Replica {
     }
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
-    /// full, for example, it waits for an acceptance.
+    /// full, for example, the proposal waits for an acceptance.
     pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.is_window_open || !self.window_has_room() {

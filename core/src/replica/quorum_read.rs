@@ -17,8 +17,8 @@
 //! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
 //!
 //! So everything that such a read must see is executed before it is evaluated. Only chosen batches are executed, so
-//! these reads agree with each other and with reads at the leader. An answer promises nothing durable: it is an upper
-//! bound. If it includes an acceptance that a crash then loses, the read only waits longer.
+//! these reads agree with each other and with reads at the leader. An answer is only an upper bound, so it need not
+//! wait for the disk. If an answer includes an acceptance that a crash then loses, the read only waits longer.
 //!
 //! # Why it is live
 //! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later
@@ -119,8 +119,8 @@ impl Replica {
         round.answered.insert(from);
         round.high = round.high.max(reply.high);
         self.highest_round = self.highest_round.max(reply.view.round);
-        // A leader must learn about commits of other views only through the `commit` module, because they may be at
-        // indexes where it has proposals of its own.
+        // A leader must learn about commits of other views only through the `commit` module, because those commits may
+        // be at indexes where the leader has proposals of its own.
         if !matches!(self.role, Role::Leader(_)) {
             self.commits.note_chosen(reply.commit_index);
             self.fetch_if_missing(turn, from);

@@ -1,10 +1,10 @@
-//! Read index at a follower: it serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
+//! Read index at a follower: the follower serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
 //! `ReadIndex`).
 //!
 //! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
-//! reads that are meant for the leader. The follower asks the leader which index they must see, executes everything up
-//! to there, and evaluates them once, on its own state. So a client that can reach only one member is served, and the
-//! leader sends an index instead of an evaluated answer.
+//! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
+//! everything up to there, and evaluates the reads once, on its own state. So a client that can reach only one member
+//! is served, and the leader sends an index instead of an evaluated answer.
 //!
 //! # Why this is linearizable
 //! The leader treats the request like a read of its own ([`super::reads`]). It picks an index, and answers once a phase

@@ -6,24 +6,24 @@
 //! proposed index, because a delegate may know that a write is chosen, and answer it, before the leader knows.
 //!
 //! Why that is linearizable: every write answered before the read arrived was proposed by this view or lies in its
-//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No view can
-//! have done so: its phase 1 quorum intersects the quorum that acknowledged the round. A member of both quorums
-//! acknowledged the round after the read arrived, and had promised nothing higher by then.
+//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No higher view
+//! can have done so: that view's phase 1 quorum would intersect the quorum that acknowledged the round. A member of
+//! both quorums acknowledged the round after the read arrived, and had promised nothing higher by then.
 //!
 //! Reads may share a round that has not been sent yet, never one in progress (H14). Rounds are numbered within a view,
 //! and a view is led in one incarnation only. So an acknowledgement meant for an earlier incarnation never counts.
 //!
 //! # A leader whose disk stalls
-//! The leader steps down if the others can commit without it. The proof is a committed entry that is not yet
-//! durable here. If nothing is in flight, it proposes an empty batch to find out. If the others cannot commit, because
-//! their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes and
-//! answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
+//! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
+//! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
+//! because their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes
+//! and answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
 //!
-//! A slow disk is not a stalled disk, so the larger a write is, the longer it may take before the disk counts as
-//! stalled. Until then, the leader steps down only if the other members' disks are an election timeout ahead of its
-//! own disk.
+//! A slow disk must not count as stalled. So the larger a write is, the more time the disk gets to finish it before the
+//! disk counts as stalled. Until then, the leader steps down only if the other members' disks are an election timeout
+//! ahead of its own disk.
 
 use super::{
     Replica, Role,
@@ -162,8 +162,8 @@ impl Replica {
         }
     }
 
-    /// Whether a queue that holds `waiting` reads has no room for `read`. The limit is lower for longer queries,
-    /// because it also bounds memory: 160 MiB at most with the default `reads_max`.
+    /// Whether a queue that holds `waiting` reads has no room for `read`. A longer query gets a lower limit, because
+    /// the limit also bounds memory: 160 MiB at most with the default `reads_max`.
     pub(super) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
@@ -207,8 +207,8 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead. Rounds for reads do not postpone the regular heartbeat, because if they did, a steady stream of
-    /// reads would prevent these checks.
+    /// instead. Heartbeat rounds that are started for reads do not postpone the regular heartbeat. Otherwise a steady
+    /// stream of reads would prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.is_disk_stalled(turn);
         if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {

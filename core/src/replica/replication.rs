@@ -15,9 +15,9 @@
 //! the batch, so the batch is sent again only if it was lost.
 //!
 //! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
-//! retransmission with each heartbeat. Its answer to that retransmission opens its send window again. So the leader's
-//! queue for this follower stays short, and the follower can vote soon if it is needed. It fetches the batches that
-//! were chosen without it.
+//! retransmission with each heartbeat. The follower's answer to that retransmission opens the send window again. So the
+//! leader's queue for this follower stays short, and the follower can vote soon if it is needed. It fetches the batches
+//! that were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates, and how the leader
 //! picks one.
@@ -55,7 +55,7 @@ const INFLIGHT_BYTES_MAX: u64 = 32 << 20;
 pub(super) struct Inflights {
     /// The send window identifies each batch in flight by its index.
     pub(super) window: SendWindow,
-    /// When the follower, while it was being skipped, was last sent a retransmission.
+    /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
 }
 
@@ -163,8 +163,8 @@ impl Replica {
             });
             let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();
             let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
-            // A follower that waits for a snapshot cannot execute batches yet, so keep its link free for the
-            // snapshot.
+            // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
+            // follower's link free for the snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
                 window.send(now, index.0, batch.bytes().len() as u64);
@@ -388,7 +388,7 @@ impl Replica {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
-            // is wider than the gap, so every index up to one gap below the proposal is chosen.
+            // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.configuration.window() } else { gap as u64 };
             self.commits.note_chosen(index.minus(window));
             self.fetch_if_missing(turn, view.node);

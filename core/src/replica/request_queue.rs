@@ -1,4 +1,5 @@
-//! The leader's requests: it cuts batches from its [backlog](super::admission), and routes the results back.
+//! The leader's request queue: the leader cuts batches from its [backlog](super::admission), and routes the results
+//! back.
 //!
 //! Requests queue up during one iteration of the driver's loop, and while the window of indexes or the send window of
 //! bytes is full. They also queue while the last batch is being synced to the leader's own disk: proposing them earlier
@@ -11,11 +12,11 @@
 //! # One copy in the log
 //! If a repeated write is already queued or proposed, it is not queued again: the new attempt replaces the old one,
 //! whose outcome is then unknown. Both attempts must come from the same user. The owner of a session is checked only
-//! for the copy in the log, so a copy from another user would otherwise get the owner's reply.
+//! for the copy in the log, so without this rule another user's attempt would get the owner's reply.
 //!
-//! A large write that was executed already is proposed without its payload, to fetch the reply from its session. That
-//! is safe because a session never treats an executed sequence number as new. Both measures only save bytes:
-//! sessions alone make a write take effect once.
+//! The retry of a large write that was executed already is proposed without its payload, only to fetch the reply that
+//! the session has kept. That is safe because a session never treats an executed sequence number as new. Both measures
+//! only save bytes: sessions alone make a write take effect once.
 
 use super::{
     admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, refuse},
@@ -63,10 +64,10 @@ pub(super) struct RequestQueue {
 }
 
 /// Throttles proposals so that a lagging learner can catch up. Without a throttle, overload would keep the learner
-/// behind for ever, because its link is no faster than the links that the load saturates. So the leader fills its send
-/// window, lets it drain, and pauses for twice as long as filling and draining took. The pause leaves enough bandwidth
-/// even if the learner shares its link with a follower.
-/// This method needs no estimate of the link's rate, which a throttled sender cannot measure.
+/// behind for ever, because the learner's link is no faster than the links that the load saturates. So the leader fills
+/// its send window, lets it drain, and pauses for twice as long as filling and draining took. The pause leaves enough
+/// bandwidth even if the learner shares its link with a follower. This method needs no estimate of the link's rate,
+/// which a throttled sender cannot measure.
 #[derive(Clone, Copy, Debug)]
 enum Throttle {
     /// No ordinary command is proposed before this time.
@@ -193,9 +194,9 @@ impl RequestQueue {
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
-    /// Returns the batch and its origin. If each follower's commands get batches of their own, the origin is the
-    /// follower that forwarded them. If delegates rotate, it is a follower that [needs](needs_index_first) the leader's
-    /// own `Accept`.
+    /// Returns the batch and its origin. With [`Delegate::Forwarder`], each follower's commands get batches of their
+    /// own, and the origin is the follower that forwarded them. If delegates rotate, the origin is a follower that
+    /// [needs](needs_index_first) the leader's own `Accept`.
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
@@ -309,8 +310,8 @@ impl RequestQueue {
         self.backlog.forget(connection);
     }
 
-    /// The recipients of the results of the batch executed at `index`. If it is not the batch that this leader proposed
-    /// there, another leader's proposal won, and those who wait for this leader's batch are refused.
+    /// The recipients of the results of the batch executed at `index`. If this leader proposed a different batch there,
+    /// another leader's proposal won, and the waiters of this leader's batch are refused.
     pub(super) fn take_waiters(
         &mut self,
         turn: &mut Turn,
@@ -355,8 +356,9 @@ impl RequestQueue {
 
 /// Whether a forwarded command must not travel through a delegate. A follower that executes a command before it learns
 /// the command's index cannot answer its client. If the path through a delegate is faster than the leader's link to
-/// that follower, that happens to every attempt. So the leader itself sends the retry of an executed write, after
-/// reporting its index. It does the same for all session management commands, whose retries it cannot recognise.
+/// that follower, that happens to every attempt. So for the retry of an executed write, the leader first reports the
+/// index and then sends the `Accept` itself. The leader does the same for all session management commands, because it
+/// cannot recognise their retries.
 fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
     match command {
         Command::Request { session, sequence, .. } => has_executed(*session, *sequence),

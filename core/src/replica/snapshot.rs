@@ -19,14 +19,14 @@
 //! A snapshot does not contain the batches that it covers, so a leader cannot tell whether they are the leader's own
 //! proposals. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a snapshot
 //! only after a proposal at a covered index has timed out. For a candidate, installing is one more way to learn the
-//! commit index. A member's promise omits what the member accepted up to its log's *base*, the last compacted index, so
+//! commit index. A member's promise omits the member's acceptances up to its log's *base*, the last compacted index. So
 //! the candidate must learn every committed index up to that base (H6).
 //!
 //! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether the message carries
 //! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
-//! answer learns that the index is chosen. If the replica's snapshot is damaged, the replica itself asks for one. That
-//! request tells the leader that everything up to the base is chosen. The leader then runs phase 1 again, and learns
-//! which batches are chosen there ([`super::choice`]). A replica that has lost its state never leads.
+//! answer learns that the index is chosen. If the replica's snapshot is damaged, the replica asks its peers for a new
+//! snapshot. That request tells the leader that everything up to the base is chosen. The leader then runs phase 1
+//! again, and learns which batches are chosen there ([`super::choice`]). A replica that has lost its state never leads.
 //!
 //! # Why it is live
 //! The receiver asks for one block at a time and retries the request until the block arrives. Any member that offers an
@@ -156,7 +156,6 @@ impl Replica {
         }
     }
 
-    /// Handles an offered snapshot.
     pub(super) fn snapshot_offered(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal) {
         let plausible = (64..=SNAPSHOT_BLOCK_MAX).contains(&seal.block) && (1..u64::MAX / 2).contains(&seal.length);
         if !plausible || !(1..u64::MAX / 2).contains(&seal.index.0) {
@@ -173,7 +172,8 @@ impl Replica {
         } else if matches!(self.role, Role::Leader(_)) && seal.index > self.log.commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
-        // Check this late, so that a leader without disk space for the snapshot still yields to another member.
+        // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
+        // another member.
         if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
@@ -203,12 +203,11 @@ impl Replica {
         self.continue_receiving(turn);
     }
 
-    /// Whether a snapshot is newer than the state here, or replaces the one that was lost.
+    /// Whether a snapshot is newer than the state here, or can replace a lost state.
     fn can_use(&self, seal: &SnapshotSeal) -> bool {
         if self.has_lost_state() { seal.index >= self.log.last_evicted() } else { seal.index > self.log.commit_index() }
     }
 
-    /// Handles a block of a snapshot.
     pub(super) fn snapshot_chunk_received(
         &mut self,
         turn: &mut Turn,
@@ -409,9 +408,9 @@ impl Replica {
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
     ///
-    /// The snapshot is deferred longest while a peer is down or catching up: it removes the evicted batches, so that
-    /// peer would need the whole state. Otherwise the thresholds are staggered, so that members do not all write at
-    /// once.
+    /// The snapshot is deferred longest while a peer is down or catching up. A snapshot removes the evicted batches,
+    /// and without them the peer would need the whole state. Otherwise the thresholds are staggered, so that members do
+    /// not all write at once.
     fn deferred_growth(&self, now: Time, length: u64) -> u64 {
         let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
             || self.is_recent(self.snapshots.evicted_served_at, now);

@@ -12,8 +12,7 @@ use core::ops::{Index, IndexMut};
 pub(super) enum Timer {
     /// Retries unanswered requests.
     Retry,
-    /// Resends a batch to more peers if its delegate, or the quorum that was asked first, has not got it chosen in
-    /// time.
+    /// Resends a batch to more peers if it was sent to a delegate or to only a quorum, and is not chosen in time.
     Overdue,
     /// Sends the leader's next heartbeat.
     Heartbeat,

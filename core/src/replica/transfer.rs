@@ -1,9 +1,10 @@
 //! Leadership transfer: a leader hands over to another member (`Transfer`, and with leases `Released`).
 //!
-//! A leader hands over when it is shut down, or when a client requests it; in the second case it continues as a
-//! follower. It proposes nothing new and waits until all its proposals are executed. Then it stops leading, and asks a
-//! healthy follower to start a candidacy at once. It keeps running until it hears from the new leader, because the
-//! election may need its promise. So a planned shutdown costs clients a round trip or two instead of an election.
+//! A leader hands over when it is shut down, or when a client requests a transfer; in the second case the node
+//! continues as a follower. The leader proposes nothing new and waits until all its proposals are executed. Then it
+//! stops leading, and asks a healthy follower to start a candidacy at once. The old leader keeps running until it hears
+//! from the new one, because the election may need the old leader's promise. So a planned shutdown costs clients a
+//! round trip or two instead of an election.
 //!
 //! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A view is
 //! led only once, so the sender never again leads the view in the message, and a late or repeated `Transfer` deposes no

@@ -1,9 +1,9 @@
 //! The context of one step of the node (a [`Turn`]), and the queue that holds messages back until the disk has synced.
 //!
 //! A message that vouches for durable state (a promise, an acceptance, a candidacy) becomes an [`Effect`] with the
-//! journal's current [`Ticket`]. It takes effect once *everything* handed to the journal before it is durable. A
-//! single ordered queue is stricter than necessary, but simple. A promise, for instance, waits for every acceptance
-//! journalled before it (H4).
+//! journal's current [`Ticket`]. The effect is performed once *all* records that were handed to the journal earlier are
+//! durable. A single ordered queue is stricter than necessary, but simple. A promise, for instance, waits for every
+//! acceptance journalled before it (H4).
 
 use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},

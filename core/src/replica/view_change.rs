@@ -32,22 +32,24 @@
 //!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
-//! writes. Other members could perhaps commit, but the members that the leader reaches do not suspect it. So a follower
-//! also suspects its leader once a batch that it has accepted stays uncommitted for [`STALL_TIMEOUTS`] election
-//! timeouts. That has no effect until another member starts a pre-vote. Until then, the leader continues to answer
-//! reads. If a lease keeps the follower from supporting the other member, the follower stops renewing that lease.
+//! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
+//! leader as missing. So a follower also counts its leader as missing once a batch that it has accepted stays
+//! uncommitted for [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member starts a pre-vote.
+//! Until then, the leader continues to answer reads. If a lease keeps the follower from supporting that pre-vote, the
+//! follower stops renewing that lease.
 //!
 //! In an asymmetric partition, a follower receives the leader's messages but its replies are lost. If such a follower
 //! still gets retransmissions of the batch that stays uncommitted, the leader lacks its acceptance. So that follower
-//! starts the pre-vote itself. It answers no heartbeat until the batch is committed or the retransmissions end. With
-//! leases, such a pre-vote makes the other followers stop renewing as well. So it can end a leader's reads even if no
-//! other member can be elected.
+//! starts the pre-vote itself. The follower answers no heartbeat until the batch is committed or the retransmissions
+//! end. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote can stop a leader
+//! from answering reads even if no other member can be elected.
 //!
 //! # When a client suggests an election
 //! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
-//! does. It is harmless from any sender and at any rate:
-//! - A follower acts on it only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If it knows no
-//!   leader, an election timeout must have passed since its last promise, so that a running candidate is left alone.
+//! does. A suggestion is harmless, whoever sends it and however often:
+//! - A follower acts on a suggestion only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If the
+//!   follower knows no leader, an election timeout must have passed since its last promise, so that a running candidate
+//!   is left alone.
 //! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
 //!   does not count it so, unless that member too got a suggestion while the leader was silent. So even many clients
 //!   cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random
@@ -104,19 +106,20 @@ pub(super) struct PreCandidate {
     replied: NodeSet,
 }
 
-/// Tracks whether this follower's leader gets its batches committed.
+/// Tracks whether the batches of this follower's leader become committed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// Since when a batch of the view in `next` has been waiting uncommitted at the index in `next`. If there is no
-    /// such batch, this is the time of the last heartbeat.
+    /// When the batch with the view and index in `next` began to wait for its commit. If there is no such batch, this
+    /// is the time of the last heartbeat.
     since: Time,
     /// Whether this follower has stopped acknowledging heartbeats, and so renewing the leader's lease.
     has_stopped_renewing: bool,
     /// Whether the stalled leader has retransmitted that batch although this follower had reported its acceptance.
     was_retransmitted: bool,
-    /// Until this time the follower ignores its leader, whose messages would end the pre-vote and renew the lease.
+    /// Until this time the follower ignores its leader. Otherwise the leader's messages would end the pre-vote and
+    /// renew the lease.
     ignores_leader_until: Time,
 }
 
@@ -179,7 +182,7 @@ impl Replica {
             // Skip one election: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
-        // A candidate needs a working disk to make its view durable, and its state to execute anything.
+        // A candidate needs a working disk to make its view durable. It also needs its state, to execute batches.
         if !self.is_disk_stalled(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
@@ -266,8 +269,9 @@ impl Replica {
     }
 
     /// Called before the batch of an `Accept` is stored. Triggers an election if the message shows that the leader is
-    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance. A
-    /// `Delegate` does not show that: the acceptance went to another delegate, not to the leader.
+    /// stalled and does not hear this follower. Two retransmissions are needed as evidence, because the first may have
+    /// crossed the acceptance in transit. A repeated `Delegate` is no evidence: the acceptance went to another
+    /// delegate, not to the leader.
     #[inline]
     pub(super) fn detect_unheard_acceptance(&mut self, turn: &Turn, from: NodeId, view: View, index: Index) {
         let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(turn.now);
@@ -417,7 +421,8 @@ impl Replica {
             return turn.ignore(Ignored::Unasked);
         }
         if turn.at_limit(Limit::LogGapEntries, promise.end > reach) {
-            // This node is too far behind to lead. Each repeated `Prepare` would keep the others from campaigning.
+            // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
+            // others from campaigning.
             if promise.commit_index > self.log.commit_index() {
                 self.commits.note_chosen(promise.commit_index);
                 self.become_follower(turn, StepDown::Overtaken);
@@ -556,9 +561,10 @@ impl Replica {
         leader.recovery_plan = plan;
     }
 
-    /// Whether the rest of the recovered range waits for the next commit. If a phase 1 quorum contains no phase 2
-    /// quorum, a new leader may step down before enough promises are durable. Its proposals would then delay the
-    /// promises to the next leader on every disk, which can repeat forever (livelock).
+    /// Whether the rest of the recovered range waits for the next commit. If the phase 1 quorum that elected a leader
+    /// contains no phase 2 quorum, the leader may step down before the promises of a phase 2 quorum are durable. On
+    /// every disk, the promise to the next leader would then queue behind this leader's proposals. That can repeat
+    /// forever (livelock).
     fn awaits_followers(&self, now: Time) -> bool {
         let leader = self.role.leader();
         leader.window.next() > self.log.commit_index().plus(UNFOLLOWED_WINDOW)
@@ -655,8 +661,9 @@ impl Replica {
     }
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
-    /// timeout. It does so only if a quorum has recently acknowledged it. A leader that was elected by late promises
-    /// has already lost its followers, and without this condition two leaders would depose each other for ever.
+    /// timeout. It does so only if a phase 2 quorum has recently acknowledged its heartbeats. A leader that was elected
+    /// by late promises has already lost its followers, so it must not move. Without this condition two leaders would
+    /// depose each other for ever.
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };

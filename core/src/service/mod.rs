@@ -178,8 +178,8 @@ count_methods! {
         /// clients can read. A service without revisions returns `Revision(0)`.
         fn revision(&self) -> Revision;
 
-        /// The latest time of day in the state; [`UnixTime::UNKNOWN`] before the first. With `None`, the service has no
-        /// use for it, and batches carry none.
+        /// The latest time of day in the state; [`UnixTime::UNKNOWN`] until one is set. `None` means that the service
+        /// has no use for the time of day, so batches carry none.
         fn time_of_day(&self) -> Option<UnixTime> {
             None
         }
@@ -192,7 +192,7 @@ count_methods! {
         fn advance(&mut self, _at: &ApplyContext) {}
 
         /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty
-        /// batches until log time reaches it.
+        /// batches until log time gets there.
         fn next_expiry(&self) -> Option<Time> {
             None
         }
@@ -205,8 +205,9 @@ count_methods! {
         {
         }
 
-        /// An upper bound on the time to execute a batch with this log time and these requests, or zero if that is
-        /// short. A member sends nothing while it executes, so members do not count this time as a failure.
+        /// An upper bound on the time to execute a batch with this log time and these requests, or zero if that time is
+        /// short. A member sends nothing while it executes a batch, so its peers do not count silence of this length as
+        /// a failure.
         fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
             Span::ZERO
         }
@@ -278,7 +279,8 @@ count_methods! {
             Err(RequestError::Invalid("this service has nothing to watch".to_string()))
         }
 
-        /// Whether a watch stays open on a partitioned member, because its client cannot switch to another member.
+        /// Whether a watch stays open on a partitioned member, because the watch's client cannot switch to another
+        /// member.
         fn is_stale_watch(&self, _watch: &[u8]) -> bool {
             false
         }

@@ -51,7 +51,8 @@ impl Origin {
         matches!(self, Origin::Waiting { .. })
     }
 
-    /// The `index` field in the id of a session registered at log index `at`. In a restored cluster the two differ.
+    /// The `index` field in the id of a session registered at log index `at`. The field equals `at`, except in a
+    /// restored cluster.
     pub(crate) fn session_index(self, at: Index) -> Index {
         match self {
             Origin::Started { index, first } => Index(first + (at.0 - index.0)),

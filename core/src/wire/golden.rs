@@ -1,5 +1,5 @@
-//! Golden tests of the encoded bytes. If the bytes change, so has the format: neighbouring versions can then no longer
-//! communicate, and stored frames cannot be read.
+//! Golden tests of the encoded bytes. A change of these bytes is a change of the format: consecutive versions of the
+//! program can then no longer communicate, and stored frames cannot be read.
 
 use super::{samples::*, *};
 use crate::message::PeerMessage;
@@ -33,7 +33,7 @@ fn debug_from_variant(message: &impl Debug) -> String {
     body.trim_start_matches("Admin(").into()
 }
 
-/// The samples that no other test covers, shortened.
+/// The peer messages that the other golden tests leave out. `Promise` and `Entries` lose their last, large entry.
 fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages

@@ -139,7 +139,8 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// Records that the peer has a backlog, so the acks that it sends wait behind its own bulk data.
+    /// Records that the peer has a backlog of bulk data. The peer's acks then wait behind the bulk data that it has in
+    /// flight.
     pub fn on_peer_backlog(&mut self, now: Time) {
         self.window.share(now);
     }

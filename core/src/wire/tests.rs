@@ -74,8 +74,8 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
     }
 }
 
-/// Checks that the samples include every variant: the next higher variant number must not decode. It is followed by
-/// zeros, which are a valid encoding of any field. In the header, the variant number follows `prefix`.
+/// Checks that the samples include every variant: the next higher variant number must not decode. That number is
+/// followed by zeros, which are a valid encoding of any field. In the header, the variant number follows `prefix`.
 fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
@@ -152,7 +152,7 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
         }
         let longer = [header, &[0]].concat();
         let error = decode_frame::<M>(&forge::<M>(&longer, payload)).unwrap_err();
-        // A report may have an extension, so there the byte is an invalid one.
+        // A report may be followed by an extension, so the extra byte is decoded as an invalid extension.
         let is_report = alloc::format!("{message:?}").starts_with("Report {");
         assert_eq!(
             error,

@@ -21,11 +21,13 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
     ("ios:backup", Right::Backup),
     ("ios:operator", Right::Operate),
 ];
-/// A token ends this long after it was issued or renewed, in log time, until [`AuthRequest::SetTokenTtl`].
+/// A token expires this long after it was issued or renewed, in log time. [`AuthRequest::SetTokenTtl`] overrides this
+/// default.
 pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
-/// In an idle cluster, log time advances in steps. A shorter lifetime would pass before a member could renew the token.
+/// In an idle cluster, log time advances in steps. With a lifetime below this range, a token could expire before a
+/// member can renew it.
 pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
-/// Why a member refuses these requests while older programs may be in its cluster.
+/// The reason that a member gives for refusing an auth request while other members may run an older version.
 pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
 /// Maximum number of users, and separately of roles.

@@ -37,7 +37,8 @@ impl<'a> Author<'a> {
         Self::from_parts(caller.author_bytes())
     }
 
-    /// The inverse of [`CallerRef::author_bytes`]. Omits a part that is invalid, or could manipulate a terminal.
+    /// The inverse of [`CallerRef::author_bytes`]. Omits a part that is invalid, or has control characters, which could
+    /// manipulate a terminal.
     pub(crate) fn from_parts([address, user, program]: [&'a [u8]; 3]) -> Self {
         let text =
             |bytes| str::from_utf8(bytes).ok().filter(|text| !text.is_empty() && !text.contains(char::is_control));
@@ -71,7 +72,8 @@ impl<'a> Author<'a> {
     }
 }
 
-/// The user, or else `10.0.0.7 "ios ada@web1" (unverified)`. The quotes keep a client from posing as a user.
+/// Prints the user's name. A client without a user prints as `10.0.0.7 "ios ada@web1" (unverified)`. The quotes keep a
+/// client from posing as a user.
 impl fmt::Display for Author<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -115,7 +117,7 @@ impl<'a> Codec<'a> for Stamp<'a> {
     }
 }
 
-/// The parts of a name such as `ios[4711] ada@web1`. A name in any other form is all `program`.
+/// The parts of a name such as `ios[4711] ada@web1`. If a name has any other form, `program` is the whole name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProgramName<'a> {
     pub program: &'a str,

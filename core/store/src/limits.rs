@@ -27,8 +27,8 @@ pub struct WorkLimits {
     /// Changes that one read of a watch's events scans; the last revision may exceed the limit. A page of the history
     /// scans ten times as many.
     pub scanned_changes: usize,
-    /// Distinct authors of all keys, leases and retained changes. Near this limit, new authors lose their details. It
-    /// cannot be raised.
+    /// Distinct authors of all keys, leases and retained changes. Near this limit, a new author is recorded with only
+    /// its user or address. The default is close to the highest possible value, because an author's id has 14 bits.
     pub authors: usize,
 }
 

@@ -29,7 +29,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     encode(&[Operation::Range(Range { keys, at, limit, continuation, ..range })]).ok()
 }
 
-/// Whether the reply's size limit cut any of these operations' ranges short, before the range reached its own limit.
+/// Whether a range in `operations` was cut short by the reply's size limit, before the range reached its own `limit`.
 /// This happens only in read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|operation_and_outcome| match operation_and_outcome {

@@ -110,7 +110,7 @@ pub enum OperationReply<'a> {
     },
     /// Delete: the keys that were deleted.
     Deleted(Found<'a>),
-    /// Increment: the new value. Search for a time: the revision.
+    /// Increment: the new value. `RevisionAt`: the revision.
     Number(i64),
     /// Sequential put: the key that was created.
     CreatedKey(&'a [u8]),
@@ -161,7 +161,6 @@ pub struct Found<'a> {
 }
 
 impl<'a> Found<'a> {
-    /// The first pair.
     pub fn first(&self) -> Option<Pair<'a>> {
         self.pairs.items().next()
     }
@@ -218,7 +217,8 @@ pub enum ExecutionError {
     OverQuota(Box<[u8]>, u64),
     /// The user's lease limit is reached.
     TooManyLeases(u64),
-    /// The history does not reach back to the requested time. Contains the oldest time that it knows, if any.
+    /// The history does not reach back to the requested time. Contains the oldest time that can be read, or
+    /// [`UnixTime::UNKNOWN`].
     TimeTooOld(UnixTime),
 }
 
@@ -486,7 +486,8 @@ pub(super) struct Writer<'a> {
     next_key_bytes_left: usize,
     /// Whether the next item is exempt from the size limit.
     has_room_for_any_item: bool,
-    /// Whether the next count may use the key index. Such a count is unmetered, so each request gets only one.
+    /// Whether the next count may use the key index. Such a count is not charged to `visits_left`, so each request gets
+    /// only one.
     may_count_by_index: bool,
 }
 

@@ -5,7 +5,8 @@
 //! page   row*  row*  more u8  cursor
 //! row    name  is_prefix u8  count u64  bytes u64
 //! ```
-//! Each page reads the state of its own moment, so the sum of all pages is exact only while nobody writes.
+//! Each page shows the state at the time when that page is read, so the sum of all pages is exact only while nobody
+//! writes.
 
 use crate::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::vec::Vec;
@@ -28,11 +29,13 @@ pub struct SizeQuery<'a> {
 /// What a query counts, and in which rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Measure<'a> {
-    /// Each key counts for its longest prefix that is at most `depth` levels below the prefix of the query.
+    /// One row for each prefix down to `depth` levels below the prefix of the query. Each key is counted in the row of
+    /// its longest such prefix.
     Keys { depth: u8 },
-    /// The same for each change in the history, with the value that it replaced.
+    /// Like `Keys`, but counts the changes in the history. The size of a change is that of its key and of the value
+    /// that it replaced.
     History { depth: u8 },
-    /// One row for each prefix of the next level, and for each key outside those.
+    /// One row for each prefix of the next level, and for each key that has no such prefix.
     Children,
     /// One row for each key that contains this text, ignoring ASCII case.
     Matches(&'a [u8]),
@@ -59,7 +62,7 @@ pub struct SizeRow<'a> {
 }
 
 /// The prefixes of `key` that end a level and are longer than `length`, shortest first. Each slash ends a level, except
-/// a leading one: in many stores, all keys have that.
+/// a leading slash: in many stores, every key starts with one.
 pub fn levels(key: &[u8], length: usize) -> impl Iterator<Item = &[u8]> {
     (length.max(1)..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
 }

@@ -1,10 +1,10 @@
 //! Decides which of the leaders' timestamps (*stamps*) *count*, that is, may advance log time.
 //!
-//! A leader computes its stamps as the log time after executing `base_index`, plus the time elapsed on its own
-//! clock. It does not know the stamps that another leader issued after that index. Two leaders might have started from
-//! the same log time, and one of them might have been running for a long time without followers. If the log then
-//! contained batches of both and every stamp counted, the isolated leader's stamp would make log time jump. A session
-//! registered under the other leader would age by time that passed before the session existed (H17).
+//! A leader computes its stamps as the log time after executing `base_index`, plus the time elapsed on its own clock.
+//! It does not know the stamps that another leader issued after that index. Two leaders might have started from the
+//! same log time, and one of them might have been running for a long time without followers. If the log then contained
+//! batches of both and every stamp counted, the isolated leader's stamp would make log time jump. A session registered
+//! under the other leader would then age by the time that passed before the session existed (H17).
 //!
 //! So a stamp counts only if every batch between `base_index` and the stamp's own batch comes from the stamp's leader.
 //! In a recovered range that mixes batches of several leaders, log time stands still; it resumes under the next leader.

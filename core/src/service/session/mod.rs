@@ -29,8 +29,8 @@
 //!
 //! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
 //! it. A session that predates authentication goes to its first user. Other users cannot see the session. The sessions
-//! of a gateway carry the requests of many users, and belong to the members. A user may open a session only while
-//! owning fewer sessions than remain free, so no user can take them all.
+//! of a gateway carry the requests of many users, and belong to the members. A user may open a session only while the
+//! user's sessions are fewer than the free slots in the table, so no user can fill the table.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the

@@ -1,4 +1,5 @@
-//! What an archive covers. The names of the objects say all of that, so a follower needs no key to resume or to prune.
+//! The times and revisions that an archive covers. They follow from the names of the objects alone, so a follower needs
+//! no decryption key to resume or to prune.
 
 use super::Point;
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
@@ -27,7 +28,8 @@ impl fmt::Display for Period {
 }
 
 impl Object {
-    /// The cluster, and the time, revision and position of each point.
+    /// The object's name. It contains the cluster id, and the time, revision and position of each of the object's
+    /// points.
     pub fn name(self, cluster: ClusterId) -> String {
         let text = |point: Point| format!("{:013}-{}-{}", point.time.0, point.revision.0, point.position);
         match self {
@@ -54,7 +56,7 @@ impl Object {
         (object.name(cluster) == name).then_some((cluster, object))
     }
 
-    /// Covers the name too, so that a renamed segment counts as damaged.
+    /// The checksum covers the object's name as well as its content, so that a renamed segment counts as damaged.
     pub(super) fn checksum(self, cluster: ClusterId, content: &[u8]) -> [u8; 8] {
         xxh3_64_with_seed(content, xxh3_64(self.name(cluster).as_bytes())).to_le_bytes()
     }
@@ -76,7 +78,7 @@ impl Until {
         }
     }
 
-    /// Whether all changes before `point` belong to the state.
+    /// Whether a replay up to this limit applies all changes before `point`.
     pub fn reaches(self, point: Point) -> bool {
         self.includes(point.time, point.revision)
     }
@@ -90,7 +92,7 @@ impl Until {
     }
 }
 
-/// Why an archive lacks the state of a moment.
+/// Why an archive cannot restore the state at the requested time or revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Uncovered {
     NoBase,
@@ -180,7 +182,8 @@ impl Catalog {
         gaps.filter(|gap| gap.start.position < gap.end.position).collect()
     }
 
-    /// The plan for a state. `None` means the newest one, and fails if the newest segments lie behind a gap.
+    /// The plan that restores the state at `until`. `None` asks for the newest state. That request fails if a gap
+    /// separates the newest segments from the newest base.
     pub fn plan(&self, until: Option<Until>) -> Result<Plan, Uncovered> {
         let (first, end) = self.bases.first().zip(self.end()).ok_or(Uncovered::NoBase)?;
         let gap_at = |point| self.gaps().into_iter().find(|gap| gap.start == point).map(Uncovered::Gap);
@@ -208,7 +211,8 @@ impl Catalog {
         Plan { cluster: self.cluster, base, segments, until }
     }
 
-    /// The next object that no state from `time` on needs. Bases go first, so an interrupted pruning leaves no gap.
+    /// The next object to prune: one that is not needed to restore any state at `time` or later. Bases are pruned
+    /// before segments, so an interrupted pruning leaves no gap.
     pub(super) fn expired(&self, time: UnixTime) -> Option<Object> {
         let kept = self.bases.iter().take_while(|base| base.time <= time).last()?;
         let base = self.bases.first().filter(|base| *base < kept).copied().map(Object::Base);

@@ -1,7 +1,8 @@
 //! The logic of `ios backup --follow`, without I/O.
 //!
-//! The follower hands out [`Task`]s, at most one of each kind at a time, and is told how each has ended. So it keeps
-//! reading while a slow target stores a segment, and keeps storing segments while a large base is copied.
+//! The follower hands out [`Task`]s, at most one of each kind at a time, and is told how each has ended. So the
+//! follower keeps reading while a slow backup target stores a segment, and keeps storing segments while a large base is
+//! copied.
 
 use super::{BackupRequest, Catalog, Object, Page, Period, Point};
 use crate::{Codec, ExecutionError, OperationReply, Reply};
@@ -15,10 +16,11 @@ pub struct FollowOptions {
     /// The pause after a read that has reached the end of the stream.
     pub read_every: Span,
     pub segment_every: Span,
-    /// While nothing changes, empty segments at this interval record that.
+    /// While the cluster is idle, an empty segment is stored at this interval, to record that nothing has changed.
     pub empty_segment_every: Span,
     pub base_every: Span,
-    /// The delay before a failed task is repeated. For bases it doubles, because each attempt burdens a member.
+    /// The delay before a failed task is repeated. For a base the delay doubles with each failure, because each attempt
+    /// puts load on a member.
     pub retry_after: Span,
     pub keep_for: Option<Span>,
     pub warn_after: Span,
@@ -93,7 +95,7 @@ impl fmt::Display for FollowError {
     }
 }
 
-/// When each kind of task may begin; [`Time::NEVER`] while one runs.
+/// When each kind of task may begin; [`Time::NEVER`] while a task of that kind runs.
 #[derive(Debug)]
 struct Timers {
     read: Time,
@@ -108,7 +110,7 @@ pub struct Follower {
     options: FollowOptions,
     /// The objects that are known to be stored.
     catalog: Catalog,
-    /// The start of this follower, by both of its clocks.
+    /// When this follower started, by the monotonic clock and as a time of day.
     started: (Time, UnixTime),
     timers: Timers,
     /// The segment that is being filled. `None` until the cluster has said where its stream ends.
@@ -119,7 +121,8 @@ pub struct Follower {
     queue: VecDeque<(Period, Bytes)>,
     /// New segments are useless until there is a base at this position or later.
     needs_base_from: Option<u64>,
-    /// Bases wait for a successful read, so that a cluster which has diverged adds none to the archive.
+    /// While this is set, no base is taken. A successful read clears it. So a cluster that has diverged from the
+    /// archive adds no base to the archive.
     may_have_diverged: bool,
     next_periodic_base: Time,
     base_retry_delay: Span,
@@ -152,7 +155,7 @@ impl Follower {
 
     /// Begins a graceful shutdown, which stores all changes that are committed by now.
     pub fn drain(&mut self) {
-        // The read in progress may have missed the last changes.
+        // Two reads are needed, because the read in progress may have missed the last changes.
         self.reads_left = Some(2);
     }
 
@@ -198,7 +201,8 @@ impl Follower {
 
     fn is_segment_due(&self, now: Time) -> bool {
         let (sealed_at, was_empty) = self.sealed;
-        // The first empty segment is not delayed: it proves that no further change has the timestamp of the last one.
+        // The first empty segment does not wait for `empty_segment_every`. It proves that no further change has the
+        // same timestamp as the last stored change.
         let is_idle = was_empty && self.pages.is_empty();
         let interval = if is_idle { self.options.empty_segment_every } else { self.options.segment_every };
         self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval

@@ -1,6 +1,6 @@
 //! The archive: backups of a cluster, and all changes between them, so that the state of any moment can be restored.
 //!
-//! The *stream* of a store has its changes of keys, leases and users in the order of execution. Each change has a
+//! The *stream* of a store lists all changes of keys, leases and users, in the order of execution. Each change has a
 //! *position*, which counts up from change to change and is the same at all members. An archive has two kinds of
 //! objects: a *base* is a backup, and a *segment* is a piece of the stream.
 //!
@@ -8,9 +8,9 @@
 //! - [`Catalog`] knows from the names of the objects which moments they cover.
 //! - [`Replay`] applies segments to a base.
 //!
-//! Objects never change, and there is no index that a crash could leave behind. Segments may overlap, so a late write
-//! of a crashed follower does no harm, and neither does a second follower. A replay accepts only the change at its
-//! next position, so it cannot cross a gap.
+//! Objects never change, and there is no index file that a crash could leave out of date. Segments may overlap, so a
+//! late write of a crashed follower does no harm, and neither does a second follower. A replay accepts only the change
+//! at its next position, so it cannot cross a gap.
 
 mod catalog;
 mod follower;

@@ -15,7 +15,8 @@ pub struct Replay<'a> {
     until: Until,
     /// The position of the next change.
     position: u64,
-    /// Whether that change is too new. Further segments may follow, if its revision spans several.
+    /// Whether the next change is beyond `until`. The plan may still have further segments, if that change's revision
+    /// spans several segments.
     has_ended: bool,
     history_of: Option<Keys<'a>>,
 }
@@ -23,8 +24,8 @@ pub struct Replay<'a> {
 impl<'a> Replay<'a> {
     /// Returns `None` unless `store` was just read from the base of the plan.
     ///
-    /// With `history_of`, the store keeps the history of these keys up to its `history_bytes`, and ignores changes of
-    /// all others. Otherwise it keeps no history.
+    /// If `history_of` names keys, the store keeps their history, up to the limit `history_bytes`, and ignores changes
+    /// of all other keys. With `None`, the store applies all changes and keeps no history.
     pub fn begin(store: &'a mut Store, plan: &Plan, history_of: Option<Keys<'a>>) -> Option<Self> {
         let is_base = store.begin_replay(plan.base).is_some();
         is_base.then_some(Self {

@@ -63,7 +63,8 @@ fn a_cluster_with_older_members_is_not_followed() {
 #[test]
 fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
-    // The archive has two changes by the time 2000. Returns the result of a read, and whether a base is taken.
+    // The archive ends at time 2000, after two changes. The closure resumes the archive from a store that has made
+    // `changes` at `time`. It returns the result of the first read, and whether a base is taken.
     let resume = |time, changes: &[Operation<'_>]| {
         let (mut store, mut reply) = (Store::default(), Vec::new());
         store.set_time_of_day(UnixTime(time));
@@ -89,7 +90,7 @@ fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
     assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Refused(_))), "this member only lags");
 }
 
-/// A followed store, and a page with each kind of change that comes after it.
+/// A store to use as a base, and the period and the encoded page of later changes. The page has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let (mut store, lease) = (Store::default(), LeaseId(5));
     store.set_level(INSIGHT_LEVEL);

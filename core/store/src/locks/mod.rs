@@ -1,4 +1,4 @@
-//! Who holds which lock: the keys that take part in one, and the queues that they form.
+//! Lists the holders and waiters of locks: recognizes the keys that take part in a lock, and sorts them into queues.
 
 #[cfg(feature = "files")]
 mod queues;
@@ -21,7 +21,8 @@ const SUFFIX_BYTES_MAX: usize = 32;
 /// The Python clients `etcd3` and `etcd3gw` hold a lock by creating one key below this prefix, with a lease.
 const PYTHON_PREFIX: &[u8] = b"/locks/";
 
-/// The name and the number of permits of the lock, election or semaphore in which a key with this lease takes part.
+/// If `key`, attached to `lease`, takes part in a lock, an election or a semaphore, returns the name and the number of
+/// permits of that lock, election or semaphore.
 pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
     let in_queue = || {
         let length = key.iter().rev().take(SUFFIX_BYTES_MAX).position(|byte| *byte == b'/')?;

@@ -11,7 +11,8 @@ use serde::Deserialize;
 /// The encoded rows of one name, by token and key.
 type Rows = BTreeMap<(Revision, Bytes), Vec<u8>>;
 
-/// A driver sends [`LockListing::request`] as a read until there is none. Several pages may show different revisions.
+/// Collects the pages of a listing. A driver sends [`LockListing::request`] as a read, and repeats that until the
+/// method returns `None`. Each page may show a different revision.
 #[derive(Clone, Debug)]
 pub struct LockListing {
     prefix: Vec<u8>,
@@ -26,7 +27,8 @@ pub struct Queue<'a> {
     pub permits: u32,
     /// The number of holders. They are the first participants in the queue.
     pub holder_count: usize,
-    /// The participants of the queues below this name, all of which were visited to find the holders.
+    /// The number of participants in nested queues, such as `a/b` for the name `a`. All of them were visited to find
+    /// the holders.
     pub nested_count: usize,
     rows: &'a Rows,
 }
@@ -37,11 +39,11 @@ pub struct Participant<'a> {
     pub value: &'a [u8],
     pub lease: LeaseId,
     pub token: Revision,
-    /// When it joined the queue, or last changed its value.
+    /// When the participant joined the queue, or last changed its value.
     pub since: UnixTime,
     /// Who has granted the lease.
     pub owner: Author<'a>,
-    /// These three are what the participant says about itself.
+    /// The participant itself reports `host`, `process` and `program`. Nothing verifies them.
     pub host: Option<String>,
     pub process: Option<u32>,
     pub program: Option<String>,
@@ -119,7 +121,7 @@ impl<'a> Queue<'a> {
         self.rows.values().skip(self.holder_count).map(|row| Participant::of(row))
     }
 
-    /// In the order of their turns.
+    /// The holders and then the waiters, in queue order.
     pub fn participants(&self) -> impl ExactSizeIterator<Item = Participant<'a>> + use<'a> {
         self.rows.values().map(|row| Participant::of(row))
     }

@@ -1,5 +1,5 @@
-//! A contender for a lock or an election, with a lease that the caller keeps alive. It does what etcd's `Lock` and
-//! `Campaign` do for their clients, so unlike a [`Claim`](super::Claim) it follows etcd in these points:
+//! A contender for a lock or an election, with a lease that the caller keeps alive. The contender implements etcd's
+//! `Lock` and `Campaign` calls. So unlike a [`Claim`](super::Claim), it follows etcd in these points:
 //!
 //! - Every older key under `NAME/` is ahead of the contender, even one without a lease.
 //! - If the contender's key already exists, it gets the new value even while the contender waits.

@@ -5,7 +5,8 @@
 //! elections.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
-//! ahead of it. The participant fails if that key is the oldest, and otherwise waits until the key's owner leaves.
+//! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until the
+//! key's owner leaves.
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
 //! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
@@ -413,7 +414,7 @@ impl Waiter {
         }
         let has_permit_conflict = pairs_to_check().any(|pair| self.target.conflicting_permits(pair.key).is_some());
         if has_permit_conflict && queue.more && !self.has_permit_conflict {
-            // The queue stays marked as stale, so it is read again, this time up to its oldest key.
+            // `is_stale` stays set, so the queue is read again, this time up to its oldest key.
             self.has_permit_conflict = true;
             return Ok(());
         }

@@ -46,18 +46,19 @@ impl<'a> Codec<'a> for Event<'a> {
 pub struct StampedEvent<'a> {
     pub event: Event<'a>,
     pub stamp: Stamp<'a>,
-    /// The length of the value before it was cut.
+    /// The full length of the value, before it was cut to the query's `value_bytes`.
     pub value_len: u32,
     pub previous_len: u32,
-    /// The change is compacted, so its previous entry is unknown. Such a change ends the history of a single key, if
-    /// that is read newest first and without a lowest revision.
+    /// The change is compacted, so its previous entry is unknown. Such a change appears only as the last one in the
+    /// history of a single key, when the query has `newest_first` and no lowest revision.
     pub is_compacted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangePage<'a> {
     pub changes: List<'a, StampedEvent<'a>>,
-    /// Where to continue, if more changes may follow. The work for a page is bounded, so even an empty one may have it.
+    /// Where to continue, if more changes may follow. The work for a page is bounded, so even an empty page may have a
+    /// cursor.
     pub cursor: Option<u64>,
     /// The oldest revision that is not compacted.
     pub oldest: Revision,

@@ -22,7 +22,8 @@ pub struct LeaseRow<'a> {
     pub ttl: Span,
     /// Measured from the log time of the last batch.
     pub left: Span,
-    /// 0 in a list of locks, whose reader may have no right to the other keys.
+    /// The number of the lease's keys. It is 0 in a list of locks, because the reader of that list may have no right to
+    /// read the lease's other keys.
     pub key_count: u64,
     pub granted: Stamp<'a>,
     pub pair: Option<Pair<'a>>,

@@ -26,13 +26,14 @@ pub struct Step<'a> {
     pub action: Action,
     /// `None` if the key should not exist.
     pub wanted: Option<Content<'a>>,
-    /// The start of the current value, if the key exists.
+    /// The first bytes of the current value, if the key exists.
     pub replaced: Option<&'a [u8]>,
-    /// The revision of the key's last write. For an absent key, a revision since which it is absent.
+    /// The revision of the key's last write. For an absent key, a revision from which on the key has been absent.
     pub changed: Revision,
 }
 
-/// What happens to a key. All but the first two leave it alone.
+/// What an undo does with a key. `Restore` and `Delete` change the key. Every other variant is a reason to leave the
+/// key alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     Restore,

@@ -18,7 +18,8 @@ pub const NEEDS_INSIGHT_LEVEL: &str =
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeQuery<'a> {
     pub keys: Keys<'a>,
-    /// The lowest revision. The read fails if it is compacted. With 0, the read takes whatever is retained.
+    /// The lowest revision. The read fails if that revision is compacted. With 0, the read includes the oldest retained
+    /// change.
     pub first: Revision,
     /// The highest revision, which may lie in the future.
     pub last: Revision,

@@ -8,8 +8,8 @@ use iosdb_core::LeaseId;
 /// A read of one page of leases, in the order of their ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseQuery<'a> {
-    /// With `Some`, there is a row for each of these keys that takes part in a lock. With `None`, there is
-    /// one for each lease, with its first key.
+    /// With `Some(keys)`, the page has a row for each key in `keys` that takes part in a lock. With `None`, the page
+    /// has a row for each lease, with the lease's first key.
     pub locks: Option<Keys<'a>>,
     pub from: LeaseCursor<'a>,
 }

@@ -21,8 +21,8 @@ use bytes::Bytes;
 use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
-/// Maximum number of operations in one request, including those nested in [`Operation::If`]. The limit for etcd
-/// clients is a setting, which is 128 for each list by default.
+/// Maximum number of operations in one request, including those nested in [`Operation::If`]. For etcd clients, a
+/// setting limits each list of a transaction, by default to 128 items.
 pub const OPERATIONS_MAX: usize = 1 << 15;
 /// The highest revision that [`Operation::RaiseRevision`] accepts. A store can never use up the revisions that remain
 /// above it.

@@ -18,6 +18,7 @@
 //!            0d  revision u64                                raise the revision
 //!            0e                                              allow rewrites
 //!            0f  member u64  kind u8  active u8              raise or clear an alarm
+//!            10                                              allow a large request
 //!            11  list of bytes                               a request about users
 //!            12  query                                       read the history
 //!            13  time u64                                    find the revision of a time
@@ -95,11 +96,12 @@ pub enum Operation<'a> {
     Leases {
         from: LeaseId,
     },
-    /// Measures the keys below a prefix, or their history. Only a read may do so: it never enters the log.
+    /// Measures the keys below a prefix, or their history. This operation must be sent as a read, so it never enters
+    /// the log.
     Sizes(crate::SizeQuery<'a>),
     /// Returns a page of leases with their owners.
     DescribeLeases(LeaseQuery<'a>),
-    /// Returns a page of the writes that take changes back.
+    /// Returns a page of an undo plan: the writes that would revert the selected changes.
     PlanUndo(PlanQuery<'a>),
     /// Discards the history before this revision. Older states can no longer be read or watched.
     Compact {
@@ -114,8 +116,8 @@ pub enum Operation<'a> {
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
     /// Lifts the [limits](crate::WorkLimits) on the keys that later operations in this request compare, delete, or
-    /// attach to a lease. Such a request may pause all others for seconds. This is opt-in, so that replaying an
-    /// existing log still refuses the same requests.
+    /// attach to a lease. Such a request may pause all other requests for seconds. Lifting the limits is opt-in, so
+    /// that replaying an existing log still refuses the same requests.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {

@@ -31,7 +31,8 @@ pub enum Target<'a> {
     Created(Revision),
     Modified(Revision),
     Lease(LeaseId),
-    /// Like `Modified`, but a single key that is absent has the revision of its deletion, until that is compacted.
+    /// Like `Modified`, except for a condition on a single key that is absent. Such a key has the revision of its
+    /// deletion, until that deletion is compacted.
     Changed(Revision),
 }
 

@@ -11,9 +11,10 @@ pub struct Scope {
     pub first: Revision,
     /// Inclusive. `Revision(0)` is the current revision.
     pub last: Revision,
-    /// Takes back only the last change of each key within the revisions, and only if it is a deletion.
+    /// Takes back only each key's last change from `first` to `last`, and only if that change is a deletion.
     pub deletions_only: bool,
-    /// Includes keys whose lease exists, except those of locks.
+    /// Also takes back changes of keys that have a lease, if the lease still exists. Keys of locks are always left
+    /// alone.
     pub with_leases: bool,
 }
 

@@ -1,11 +1,13 @@
 //! The table of authors. Entries, changes and leases refer to a row by its number.
 //!
 //! A row exists exactly while a current entry, a lease or a retained change refers to it, and a new row takes the
-//! lowest free number. So a snapshot needs only the names, and a member that restores it counts the references again.
+//! lowest free number. So a snapshot needs only the names, and a member that restores the snapshot counts the
+//! references again.
 //!
-//! Clients choose their own names, so the table is bounded. Rows with all details may fill three quarters of it, and a
-//! tenant gets another one only while it has fewer than are free there. After that it gets one row with just its user
-//! or address. So a client that invents names neither hides itself nor crowds out others.
+//! Clients choose their own names, so the table is bounded. Detailed rows, which include the program's name, may fill
+//! three quarters of the table. A tenant gets another detailed row only while the tenant has fewer rows than remain
+//! free in those three quarters. After that, the tenant gets one short row with just its user or address. So a client
+//! that invents names neither hides itself nor crowds out others.
 
 use super::table::Table;
 use crate::Author;
@@ -28,25 +30,27 @@ pub(super) const UNKNOWN: AuthorId = 0;
 pub(super) const LEASE_EXPIRY: AuthorId = 1;
 const FIRST_ROW: AuthorId = 2;
 
-/// What refers to a row.
+/// The references that keep a row in the table.
 #[derive(Clone, Copy, Debug, Default)]
 struct References {
-    /// Current entries and leases.
+    /// The number of *holders*: current entries and leases that refer to the row.
     holders: u64,
-    /// The revision of the last change that names the row, as its author or as that of the entry that it replaced.
+    /// The revision of the last change that refers to the row, either as the change's author or as the author of the
+    /// replaced entry.
     last_change: Revision,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Authors {
-    /// Each name has the lengths of address and user, one byte each, and then the parts of [`Author::from_parts`].
+    /// The encoded authors. Each name starts with the lengths of the address and of the user, one byte each. The three
+    /// parts for [`Author::from_parts`] follow.
     pub names: Table<AuthorId, Vec<u8>, AUTHOR>,
     ids: BTreeMap<Vec<u8>, AuthorId>,
-    /// Indexed by id, less [`FIRST_ROW`].
+    /// Indexed by the id minus [`FIRST_ROW`].
     references: Vec<References>,
     /// The ids within `references` that have no row.
     free: BTreeSet<AuthorId>,
-    /// The rows without holders, by their last change.
+    /// The rows without holders, ordered by their last change.
     idle: BTreeSet<(Revision, AuthorId)>,
     rows_by_tenant: Shares,
     /// Removed rows, by id and last change, kept for compacted changes that are still in memory. Not replicated.
@@ -89,7 +93,8 @@ impl Authors {
         }
     }
 
-    /// Identifies the row that `id` meant in a change of this revision, which may be compacted.
+    /// Identifies the row that `id` referred to at `revision`, for [`Authors::get_row`]. If that revision is compacted,
+    /// the row may have been removed, and its id reused.
     #[inline]
     pub fn row_at(&self, id: AuthorId, revision: Revision) -> (AuthorId, Revision) {
         let current = (id, Revision(u64::MAX));
@@ -125,7 +130,7 @@ impl Authors {
     }
 
     fn find(&mut self, parts @ [address, user, program]: [&[u8]; 3]) -> Option<AuthorId> {
-        // No caller is that long, but an archive may contain anything.
+        // The name of a real caller never exceeds 255 bytes, but an archive may contain anything.
         if !(1..=usize::from(u8::MAX)).contains(&(address.len() + user.len() + program.len())) {
             return Some(UNKNOWN);
         }
@@ -137,7 +142,8 @@ impl Authors {
         *id
     }
 
-    /// Adds the name that [`Authors::find`] has just missed, or its short form.
+    /// Adds the name that [`Authors::find`] has just failed to find. If the tenant gets no more detailed rows, finds or
+    /// adds the short form of the name instead.
     #[cold]
     fn add(&mut self, [address, user, _]: [&[u8]; 3], rows_max: usize) -> AuthorId {
         let rows_max = rows_max.min((1 << ID_BITS) - usize::from(FIRST_ROW));
@@ -169,7 +175,7 @@ impl Authors {
         self.names.set(id, Some(name));
     }
 
-    /// Adds to the holders of a row. `change` is the revision of a change that names the row, or 0.
+    /// Adds `added` to a row's count of holders. `change` is the revision of a change that refers to the row, or 0.
     #[inline]
     pub fn count(&mut self, id: AuthorId, added: i64, change: Revision) {
         let Some(index) = id.checked_sub(FIRST_ROW) else { return };
@@ -207,7 +213,7 @@ impl Authors {
         ((self.end()..1 << ID_BITS).contains(&id) && !self.ids.contains_key(&name)).then(|| self.insert(id, name))
     }
 
-    /// `references` has each use of an id, and whether that is a holder.
+    /// `references` lists every reference to an author: the id, and whether the reference comes from a holder.
     pub fn audit(&self, references: impl Iterator<Item = (AuthorId, bool)>, has_snapshot: bool) -> AuditResult {
         let mut holders = BTreeMap::new();
         for (id, is_holder) in references.filter(|(id, _)| *id >= FIRST_ROW) {

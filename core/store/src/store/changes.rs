@@ -21,7 +21,8 @@ impl Store {
         self.work_limits.scanned_changes.saturating_mul(10)
     }
 
-    /// A cursor is the position of the boundary between visited and unvisited changes, plus one, because 0 means none.
+    /// Writes one page of changes. A cursor is the history position of the boundary between visited and unvisited
+    /// changes, plus one. The offset is needed because 0 encodes "no cursor".
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
         let unread = match (query.newest_first, query.keys) {
@@ -34,7 +35,8 @@ impl Store {
         Ok(())
     }
 
-    /// Fails if a compaction has taken changes that the reader still expects.
+    /// The positions that the query has yet to visit. Fails if a compaction has removed changes that the reader still
+    /// expects.
     fn unread_positions(&self, query: &ChangeQuery<'_>) -> Result<Range<u64>, ExecutionError> {
         let (history, boundary) = (&self.history, query.cursor.map(|cursor| cursor.saturating_sub(1)));
         let is_compacted = match boundary {
@@ -89,7 +91,7 @@ impl Store {
         (!self.add(page, event, entry.stamp)).then_some(history.first().0)
     }
 
-    /// Returns false if the page is full. The first change fits, however long it is.
+    /// Returns false if the page is full. The first change of a page is exempt from the size limit.
     fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, stamp: PackedStamp) -> bool {
         if page.count == page.query.limit {
             return false;

@@ -21,9 +21,11 @@ impl Store {
         DELETION_TIME.times(keys as u64)
     }
 
-    /// An upper bound for a request. It counts both branches of a transaction, and no single keys.
+    /// An upper bound on the execution time of a request. It counts both branches of a transaction, and ignores
+    /// operations on single keys.
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
-        // The estimate visits keys. For a forbidden request, its duration would reveal how many there are.
+        // Computing the estimate visits keys. For a forbidden request, the time that this takes would reveal the number
+        // of keys.
         let is_short = |operation| matches!(operation, Some(Operation::Put(_)));
         if self.users.status.is_enabled
             && (List::new(request).into_iter().all(is_short)
@@ -67,14 +69,16 @@ impl Store {
         time
     }
 
-    /// An upper bound on the visits of a read that scans changes or leases, which a store without keys may have too.
-    /// A client may send such a read as a write, and then every member executes it.
+    /// An upper bound on the visits of a read that scans changes or leases. The number of keys is no such bound,
+    /// because even a store without keys may have many changes and leases. A client may send such a read as a write,
+    /// and then every member executes it.
     pub(super) fn scan_visits(&self, operation: Operation<'_>) -> Option<usize> {
         let changes = || (self.history.end().0 - self.history.first_at(Revision(0)).0) as usize;
         let page = |items: usize| items.min(self.work_limits.range_keys);
         match operation {
             Operation::Changes(_) => Some(changes().min(self.page_visits())),
-            // A plan follows the changes of each key, and passes the deletions that are compacted but still in memory.
+            // A plan follows the changes of each key, and skips over the deletions that are compacted but still in
+            // memory.
             Operation::PlanUndo(_) => Some(page(self.len()) + changes()),
             Operation::DescribeLeases(_) => Some(page(self.len() + self.leases.count())),
             Operation::Leases { .. } => Some(self.leases.count()),

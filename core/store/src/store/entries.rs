@@ -15,11 +15,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots in one allocation, so that growing never moves more than this many entries.
 const CHUNK_SIZE: usize = 1 << 10;
-/// Number of hints in one bucket. A bucket fills half a cache line. On average it serves at most half as many keys as
-/// it has hints, so a key's hint is rarely pushed out by those of other keys.
+/// Number of hints in one bucket. A bucket fills half a cache line. On average, at most half of its hints are needed
+/// for its keys, so a key's hint is rarely pushed out by those of other keys.
 const BUCKET_SIZE: usize = 4;
-/// The number of buckets that growth starts from. There are none until there are enough keys for this many buckets:
-/// with fewer keys, the map alone is just as fast.
+/// The table has no buckets until there are enough keys for this many. It then starts with twice this number. With
+/// fewer keys, the map alone is just as fast.
 const BUCKETS_MIN: usize = 16;
 /// Maximum number of buckets. If there are more keys than the buckets can hold, the hints cover the frequently written
 /// keys.
@@ -127,7 +127,8 @@ impl Entries {
         })
     }
 
-    /// The number of keys within `keys`, but at most `limit`. It reads no entry, so it is much faster than a visit.
+    /// The number of keys within `keys`, but at most `limit`. Counting reads no entry, so it is much faster than
+    /// visiting the keys.
     pub fn count(&self, keys: Keys<'_>, limit: usize) -> usize {
         let end = match keys {
             Keys::One(key) => Bound::Included(Key::new(key)),

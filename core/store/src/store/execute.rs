@@ -292,8 +292,8 @@ impl Store {
         Some(())
     }
 
-    /// Executes an auth request. If the cluster's level does not support users yet, replies like an older version,
-    /// which cannot decode the request.
+    /// Executes an auth request. If the cluster's level does not support users yet, the request is refused as
+    /// malformed. An older version, which cannot decode the request, gives the same reply.
     fn manage_users(
         &mut self,
         at: &ApplyContext,

@@ -1,9 +1,9 @@
 //! The store's history: all changes since the last compaction, in order.
 //!
 //! A change holds the entry that it replaced, so the history needs memory only for values that are no longer current.
-//! The changes of one key are linked in both directions. The entry that a change wrote is held by the key's next
-//! change, or by the store if the key has not changed again. A key's entry at an earlier revision is found by going
-//! back from the key's latest change.
+//! The changes of one key are linked in both directions. The new entry that a change has written is not in that change.
+//! It is in the key's next change, or in the store if the key has not changed again. A key's entry at an earlier
+//! revision is found by going back from the key's latest change.
 //!
 //! A compaction takes effect at once, but the newest compacted changes stay in memory, up to a limit in bytes. They
 //! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
@@ -133,8 +133,8 @@ pub(super) struct History {
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
     unwritten: Range<u64>,
-    /// The prefix of `unwritten` that has since been compacted and freed. It is moved here, so that a slow snapshot
-    /// does not keep later changes from being freed.
+    /// The prefix of `unwritten` that has since been compacted and freed. Those changes are moved here, so that a slow
+    /// snapshot does not keep later changes from being freed.
     saved: VecDeque<Change>,
     /// Changes before this position have been freed.
     freed_until: u64,
@@ -294,7 +294,8 @@ impl History {
         self.deleted_keys.get(key).copied()
     }
 
-    /// The change of the same key before a retained change.
+    /// The position of the previous change of the same key. `None` if there is none, or if the change at `position` is
+    /// not retained.
     pub fn previous(&self, position: Position) -> Option<Position> {
         self.get(position).and_then(|_| position.back(self.links(position).previous))
     }

@@ -1,7 +1,8 @@
 //! Leases: each is a time to live for the keys attached to it.
 //!
-//! All times are log time. So replicas agree on when a lease ends, leader elections do not count against a TTL, and
-//! neither does a pause of the leader: no lease expires because of the pause when the leader resumes.
+//! All times are log time. So replicas agree on when a lease ends, and leader elections do not count against a TTL.
+//! Neither does a pause of the leader, apart from one bounded step of log time: when the leader resumes, leases do not
+//! all expire at once.
 
 use super::key::Key;
 use crate::watch::deletion_bytes;
@@ -104,7 +105,7 @@ impl Leases {
         self.leases.get(&lease).map(|lease| lease.keys.range::<Key, _>(from..)).unwrap_or_default()
     }
 
-    /// Like [`Leases::ids_from`], with the leases that have expired and are not removed yet.
+    /// Like [`Leases::ids_from`], but includes the leases that have expired and are not removed yet.
     pub fn all_ids_from(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
         self.leases.range(lease..).map(|(id, _)| *id)
     }

@@ -1,4 +1,5 @@
-//! Pages of leases and of the keys of locks. They are read from the index of leases, so keys without one cost nothing.
+//! Pages of leases, and pages of the keys of locks. Both are read from the index of leases, so keys without a lease
+//! cost nothing.
 
 use super::{Store, key::Key};
 use crate::{
@@ -11,7 +12,7 @@ use iosdb_core::LeaseId;
 
 impl Store {
     pub(super) fn describe_leases(&self, LeaseQuery { locks, from }: LeaseQuery<'_>, writer: &mut Writer<'_>) {
-        // A bound may be as long as a request, so it is not copied for each lease.
+        // A bound of the key interval may be as long as a request, so it is copied once here, not for each lease.
         let start = Key::new(locks.map_or(b"", |keys| keys.first()));
         let resumed = Key::new(from.key.max(start.as_slice()));
         // One visit for each selected key, and one for a lease without such a key.

@@ -65,7 +65,8 @@ pub struct Limits {
     /// requests that add data are refused, except within a [reserve for locks](quota).
     pub quota_bytes: u64,
     /// How much compacted history stays in memory, for the reads and watches that were in progress. Such a read fails
-    /// only if more than this was written and compacted since it began. The cluster's `history_bytes` caps this limit.
+    /// only if more than this many bytes were written and compacted since the read began. The cluster's `history_bytes`
+    /// caps this limit.
     pub compacted_bytes_max: u64,
 }
 

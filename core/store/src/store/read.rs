@@ -216,8 +216,8 @@ impl Store {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
             let compared_bytes = match (range.order.by, entry) {
-                // Older versions do not charge for bytes. To stay deterministic, charge only with authentication
-                // enabled, which rules such members out.
+                // Older versions do not charge for compared bytes, and all members must charge alike. So bytes are
+                // charged only while authentication is enabled, because then no member runs such a version.
                 _ if !self.users.status.is_enabled => 0,
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),
@@ -240,8 +240,8 @@ impl Store {
         found.end(entries.len() > range.limit as usize, b"")
     }
 
-    /// Iterates over `keys` in order, with their entries in `view`, whose changes must be in memory. The entry is
-    /// `None` if the key did not exist then.
+    /// Iterates over `keys` in order, with their entries in `view`. All changes after `view` must still be in memory.
+    /// The entry is `None` if the key did not exist in `view`.
     pub(super) fn entries_at<'s>(
         &'s self,
         keys: Keys<'s>,

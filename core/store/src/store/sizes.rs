@@ -8,7 +8,8 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
 use iosdb_core::{Revision, service::word_bytes};
 
-/// A key costs two visits, plus its length divided by this number. That also bounds the length of the reply.
+/// A key costs two visits, plus its length divided by this number. So the limit on visits also bounds the length of the
+/// reply.
 const KEY_BYTES_PER_VISIT: usize = 32;
 
 /// A page that is being filled.
@@ -24,7 +25,8 @@ struct Tally<'s> {
 }
 
 impl Store {
-    /// An upper bound on the bytes of keys that one page reads. The number of keys says too little about that.
+    /// An upper bound on the bytes of keys that one page reads. The number of keys would be a poor measure of the cost,
+    /// because keys may be long.
     pub(super) fn size_query_cost(&self) -> usize {
         ((self.bytes + self.history.bytes()) as usize).min(self.work_limits.request_keys * KEY_BYTES_PER_VISIT)
     }
@@ -75,7 +77,8 @@ impl Store {
 }
 
 impl<'s> Tally<'s> {
-    /// Visits a key or a change. Returns false if the page has no room for it. The first one always fits.
+    /// Visits a key or a change. Returns false if the page has no room for it. The first key or change of a page always
+    /// fits.
     fn add(&mut self, key: &'s [u8], value_bytes: usize) -> bool {
         let is_first = self.visits == 0;
         self.visits += 2 + key.len() / KEY_BYTES_PER_VISIT;
@@ -125,11 +128,12 @@ impl<'s> Tally<'s> {
     }
 }
 
-/// A search in either case, by Knuth, Morris and Pratt. A user chooses both text and keys, so it must take linear time
-/// for all of them.
+/// A case-insensitive substring search (Knuth-Morris-Pratt). A user chooses both the text and the keys, so the search
+/// must take linear time even in the worst case.
 struct Search {
     text: Vec<u8>,
-    /// For each prefix of the text, by its last index: the length of the longest shorter prefix that it ends with.
+    /// The failure function: `borders[i]` is the length of the longest proper prefix of `text[..=i]` that is also its
+    /// suffix.
     borders: Vec<usize>,
 }
 

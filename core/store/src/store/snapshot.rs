@@ -3,7 +3,7 @@
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! stream  30 and 31, if there ever was a request about backups: see [`super::stream`]
-//! users   40 to 46, if there ever was a user or role: see [`super::users`]
+//! users   40 to 47, if there ever was a user or role: see [`super::users`]
 //! stamps  20 to 22, if a batch had a time of day: the clock, the authors, and the stamps of leases
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  key  created  modified  version  lease  change  [stamp]  value                in the order of keys
@@ -44,7 +44,7 @@ pub(crate) fn is_head(part: &[u8]) -> bool {
     part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
 }
 
-/// Whether a part belongs to the history, or is another past change.
+/// Whether a part records a past change: a change in the history, or a row of the stream.
 pub(crate) fn is_change(part: &[u8]) -> bool {
     matches!(part.first(), Some(&(CHANGE | stream::ROW)))
 }

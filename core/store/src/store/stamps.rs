@@ -27,7 +27,8 @@ pub(super) const GRANT: u8 = 34;
 
 /// The last time that fits into a [`PackedStamp`], in the year 2109.
 const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
-/// The clock from a restore until the start entry. It differs from "unknown", so that the state keeps its level.
+/// The value of `Stamps::now` between a restore and the start entry. It differs from `UnixTime::UNKNOWN`, because a
+/// known time marks the state as one of `INSIGHT_LEVEL`.
 const RESTORED: UnixTime = UnixTime(1);
 
 /// A time and the id of an author. Seven bytes fit into the padding of a change. The default is unknown.
@@ -72,7 +73,7 @@ pub(super) struct Stamps {
     grants: Table<u64, PackedStamp, GRANT>,
     /// The stamp of the request that is being executed.
     current: PackedStamp,
-    /// The clock at the start of the snapshot in progress, until it is written.
+    /// The clock as it was when the snapshot in progress started. `None` once the clock is written to the snapshot.
     captured_clock: Option<[u64; 3]>,
 }
 
@@ -89,7 +90,7 @@ impl Stamps {
         Self { authors_max: limits.authors, ..Self::default() }
     }
 
-    /// `revision` is that of the store.
+    /// Advances the clock to `time`, unless the clock is ahead. `revision` is the store's current revision.
     pub fn set_time(&mut self, time: UnixTime, revision: Revision) {
         let is_first = self.now <= RESTORED;
         self.now = self.now.max(time.min(LAST_TIME));
@@ -98,8 +99,8 @@ impl Stamps {
         }
     }
 
-    /// Prepares for a restored cluster, which has no history. Its time starts anew, so a restore also corrects a time
-    /// that lies in the future.
+    /// Prepares for a restored cluster, which has no history. The clock is reset, so a restore also corrects a clock
+    /// that has jumped into the future.
     pub fn forget_history(&mut self) {
         self.now = self.now.min(RESTORED);
         self.authors.collect(Revision(u64::MAX));
@@ -113,7 +114,7 @@ impl Stamps {
         }
     }
 
-    /// Gives the next changes this stamp. Its time is capped at that of the last batch.
+    /// Gives the next changes this stamp. The stamp's time is capped at the time of the last batch.
     pub fn begin_as(&mut self, Stamp { time, author }: Stamp<'_>) {
         let author = match author {
             _ if !self.now.is_known() => authors::UNKNOWN,
@@ -128,7 +129,7 @@ impl Stamps {
         self.current
     }
 
-    /// The stamp must not come from a compacted change, whose author's id may have been reused.
+    /// The stamp must not come from a compacted change, because the id of that change's author may have been reused.
     pub fn unpack(&self, stamp: PackedStamp) -> Stamp<'_> {
         Stamp { time: stamp.time(), author: self.authors.get(stamp.author()) }
     }
@@ -183,7 +184,7 @@ impl Stamps {
         }
     }
 
-    /// Decodes the stamp of an entry or a change. A snapshot has these only if it has a clock.
+    /// Decodes the stamp of an entry or a change. Entries and changes have stamps only in a snapshot that has a clock.
     pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedStamp> {
         if !self.now.is_known() {
             return Some(PackedStamp::default());
@@ -198,7 +199,8 @@ impl Store {
         self.stamps.has_level || self.stamps.now.is_known()
     }
 
-    /// The stamp of a key's last write, which outlasts compactions. `None` if the key does not exist.
+    /// The stamp of a key's last write. It is kept even after that write is compacted. `None` if the key does not
+    /// exist.
     pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {
         self.entries.get(key).map(|entry| self.stamps.unpack(entry.stamp))
     }
@@ -208,7 +210,8 @@ impl Store {
         self.stamps.unpack(self.stamps.grants.get(&lease.0).copied().unwrap_or_default())
     }
 
-    /// Counts the references of the changes from `start` on. They are final, so a rollback has nothing to take back.
+    /// Updates the authors' reference counts for the changes from `start` on. Called only once those changes are final,
+    /// so a rollback never has to correct the counts.
     #[inline]
     pub(super) fn count_authors(&mut self, start: Position) {
         for (_, change) in self.history.range(start..self.history.end()) {

@@ -1,8 +1,10 @@
-//! The store's part in an [archive](crate::archive): it serves its stream of changes, and replays one.
+//! The store's part in an [archive](crate::archive): the store serves its own stream of changes, and replays an
+//! archived stream.
 //!
-//! The history has the changes of keys. All other changes are rows of a table here, from the first
-//! [`BackupRequest::Follow`] on. The position of a change is the number of earlier changes of both kinds. Until the
-//! first request about backups, this state adds nothing to snapshots or to the hash.
+//! Changes of keys are in the history. All other changes, such as those of leases and users, are recorded as rows of a
+//! table here. Recording starts with the first [`BackupRequest::Follow`]. The position of a change is the number of
+//! earlier changes of both kinds. Until the first request about backups, this state adds nothing to snapshots or to the
+//! hash.
 
 use super::{
     Entry, Store,
@@ -33,7 +35,7 @@ pub(super) const ROW: u8 = 49;
 
 /// The memory of a row, in addition to its encoding.
 const ROW_OVERHEAD_BYTES: usize = 150;
-/// The rows take a quarter of `history_bytes`, but no more than this.
+/// The rows may take up to a quarter of `history_bytes`, but no more than this many bytes.
 const ROW_BYTES_MAX: u64 = 32 << 20;
 
 /// A change that is not in the history.
@@ -59,9 +61,9 @@ struct State {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Stream {
     state: State,
-    /// By position.
+    /// Keyed by the position in the stream.
     rows: Table<u64, Row, ROW>,
-    /// The state at the start of the snapshot in progress, until it is written.
+    /// The state as it was when the snapshot in progress started. `None` once the state is written to the snapshot.
     captured: Option<(Point, State)>,
 }
 
@@ -128,7 +130,8 @@ impl Store {
         Point { position, time: self.stamps.now, revision: self.revision }
     }
 
-    /// Adds a change that cannot be rolled back to the stream. The store has `revision` after the current request.
+    /// Appends a change to the stream. The change must be final, because a row cannot be rolled back. `revision` is the
+    /// store's revision after the current request.
     pub(super) fn record(&mut self, change: StreamChange<'_>, revision: Revision) {
         if self.stream.state.first.is_none() {
             return;
@@ -154,7 +157,7 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let (end, state) = (self.stream_end(), &mut self.stream.state);
         match request {
-            // An older program cannot decode the request.
+            // Without a time of day, a member may run an older version. Refuse the request as that version does.
             _ if !end.time.is_known() => return Err(ExecutionError::Malformed),
             // The compacted changes in memory differ between members, so a write must not see them.
             BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),
@@ -177,7 +180,8 @@ impl Store {
         Ok(())
     }
 
-    /// The stream reaches `position` no earlier than this time. `None` if the change before it is no longer in memory.
+    /// A lower bound on the time at which the stream reaches `position`. `None` if the change before `position` is no
+    /// longer in memory.
     fn earliest_time_at(&self, position: u64) -> Option<UnixTime> {
         let Stream { state, rows, .. } = &self.stream;
         if state.first.is_none() || position > self.stream_end().position {
@@ -192,7 +196,8 @@ impl Store {
         changes.next().map(|(_, change)| change.stamp.time())
     }
 
-    /// Compacted changes are served while they are in memory, so a compaction does not outrun a follower that keeps up.
+    /// Writes the page of the stream that begins at position `first`. Compacted changes are served while they are in
+    /// memory, so a compaction causes no gap for a follower that keeps up.
     pub(super) fn read_stream(
         &self,
         first: u64,
@@ -246,15 +251,16 @@ impl Store {
 
     // ---- Replay.
 
-    /// Prepares the state of a backup for the changes after it. Returns `None` if it was not taken at `base`.
+    /// Prepares the state of a backup for a replay of later changes. Returns `None` if the backup was not taken at
+    /// `base`.
     pub(crate) fn begin_replay(&mut self, base: Point) -> Option<()> {
         let changes = base.position.checked_sub(core::mem::take(&mut self.stream).state.next_row)?;
         self.history = History::new(Position(changes), self.revision);
         (changes < SNAPSHOT_COUNTER_MAX && (base.time, base.revision) == (self.stamps.now, self.revision)).then_some(())
     }
 
-    /// Repeats a change. Returns `None` if it cannot have happened in this state. Log time stands still, so only the
-    /// stream ends a lease.
+    /// Applies an archived change. Returns `None` if the change cannot have happened in this state. Log time stands
+    /// still during a replay, so no lease expires: a lease ends only by an `EndLease` record.
     pub(crate) fn replay(&mut self, record: &Record<'_>, keeps_history: bool) -> Option<()> {
         let revision = Some(record.revision).filter(|it| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&it.0))?;
         self.stamps.set_time(record.stamp.time, self.revision);

@@ -382,7 +382,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     assert_eq!(harness.run_one(read_all_at(50)), states[4]);
 }
 
-/// With this many keys, single keys are found by their hash, and ranges in the ordered map.
+/// The test has enough keys for hints. So single keys are found by their hash, while ranges use the ordered map.
 #[test]
 fn single_key_reads_agree_with_range_reads_at_every_revision() {
     let mut harness = Harness::default();

@@ -33,7 +33,7 @@ impl Store {
         let start = self.history.first_at(scope.first);
         for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
             let candidate = if latest >= start { self.candidate(known, scope) } else { None };
-            // A key that has the wanted value counts too, because comparing it takes time.
+            // A key that already has the wanted value is charged too, because comparing the values takes time.
             let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
             if visited == self.work_limits.range_keys || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err()) {
                 next = Some(key.as_slice());
@@ -79,7 +79,8 @@ impl Store {
             .filter(|(_, entry, latest)| entry.is_some() || *latest >= self.history.first())
     }
 
-    /// The revision at which an absent key was deleted, if that is retained. Ignores the current request's changes.
+    /// The revision at which an absent key was deleted, if that deletion is retained. Ignores the current request's
+    /// changes.
     pub(super) fn absent_since(&self, key: &[u8]) -> Option<Revision> {
         let latest = self.history.deletion_of(&Key::new(key)).or_else(|| Some(self.entries.get(key)?.change))?;
         Some(self.history.last_in(ReadView::at(self.revision), latest)?.revision)

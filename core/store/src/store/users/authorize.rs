@@ -102,7 +102,8 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    /// How often a range has continued in the interval of another role.
+    /// The number of *hops* so far. A hop is a step from one role's interval to another role's, while checking one
+    /// range.
     hops: Cell<usize>,
     merged: OnceCell<Role>,
     /// The leases whose keys are all writable. A request may name each of them many times.
@@ -186,7 +187,8 @@ impl<'s> Check<'s> {
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
-        // One range may pass through all permissions. The roles are merged once that has cost as much as merging does.
+        // A single range may need a hop for each permission, and a request may have many ranges. So once the hops have
+        // cost as much as merging the roles would, the roles are merged into one.
         let hops = self.hops.get();
         if hops > 0 && hops > self.roles.iter().map(|role| role.permissions.len()).sum() {
             let merge = || Role::from(self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>());
@@ -195,9 +197,9 @@ impl<'s> Check<'s> {
         covers(self.roles.iter().map(|role| intervals(role)), keys, &self.hops)
     }
 
-    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, that needs write permission
-    /// on all its keys, so nobody keeps a lock after losing the right to it. A lease that does not exist has no keys,
-    /// and the operation then fails by itself.
+    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, the user needs write
+    /// permission on all keys of the lease, so nobody keeps a lock after losing the right to write its key. A lease
+    /// that does not exist has no keys, and the operation then fails by itself.
     fn uses(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
             Some(owner) if *owner != self.user.id => false,

@@ -7,7 +7,8 @@ use crate::{
 use alloc::{format, string::String};
 use iosdb_core::rights::Action;
 
-/// A summary shows this many bytes of a key, and the details of no longer request about users.
+/// A summary shows at most this many bytes of a key. It shows the details of an auth request only if the request has at
+/// most this many bytes.
 const SHOWN_LENGTH: usize = 200;
 
 /// Names the first operation of a refused action, with its first key.
@@ -35,7 +36,8 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
     Some(detailed.unwrap_or_else(|| operation.name().into()))
 }
 
-/// Describes a request that changed users, roles or alarms, or the range of revisions in the history.
+/// Describes a request that changed users, roles or alarms, compacted the history, raised the revision, or began to
+/// follow the stream of changes.
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
     let text = match List::new(request).into_iter().next()?? {
         Operation::Auth(request) => describe_change(request)?,

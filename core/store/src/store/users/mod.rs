@@ -61,13 +61,14 @@ pub(super) struct Users {
     tokens: Tokens,
     /// Has no row until an administrator sets the lifetime.
     token_ttl: Table<(), Span, TOKEN_TTL>,
-    /// The id of the user who has granted each lease. A lease from a time without authentication has none.
+    /// The id of the user who has granted each lease. A lease that was granted while authentication was disabled has no
+    /// owner.
     owners: Table<u64, NonZeroU64, OWNER>,
     /// The number of leases of each owner.
     lease_counts: Shares,
     limits: LimitsTable,
     pub quotas: Quotas,
-    /// The status at the start of the snapshot in progress, until it is written.
+    /// The status as it was when the snapshot in progress started. `None` once the status is written to the snapshot.
     captured_status: Option<AuthStatus>,
 }
 

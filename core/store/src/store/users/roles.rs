@@ -56,8 +56,8 @@ impl Intervals {
     }
 }
 
-/// Whether each of `keys` is in an interval of some role. An empty interval counts as its first key. Adds to `hops`
-/// for each interval that ends within `keys`.
+/// Whether each of `keys` is in an interval of some role. If `keys` is empty, only its lower bound is checked.
+/// Increments `hops` for each interval that the check uses and that ends within `keys`.
 pub(super) fn covers<'r>(
     roles: impl Iterator<Item = &'r Intervals> + Clone,
     keys: Keys<'_>,

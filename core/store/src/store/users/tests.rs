@@ -33,7 +33,8 @@ struct Harness {
 }
 
 impl Harness {
-    /// A store with authentication, and the users `root`, `ada` and `bob`. The last two have an empty role each.
+    /// A store with authentication, and the users `root`, `ada` and `bob`. Each user has a role of the same name,
+    /// without permissions.
     fn new() -> Self {
         let mut it = Self { store: Store::default(), index: 0, now: Time::ZERO };
         it.store.set_level(USERS_LEVEL);
@@ -412,7 +413,7 @@ fn check_noninterference(random: &mut Random) -> usize {
         allowed += usize::from(reply.is_ok());
         let keys = random.keys(&usual);
         let may_watch = one.store.authorize(ada.borrowed(), Action::Watch(&Watch::new(keys).to_bytes())).is_ok();
-        // Each gap between two permissions has one of these keys.
+        // Each gap between two permissions contains at least one of these sample keys.
         let samples = KEYS.into_iter().flat_map(|key| [key.to_vec(), [key, b"\0"].concat()]);
         let is_readable = may_read(keys.first()) && samples.filter(|key| keys.contains(key)).all(|key| may_read(&key));
         assert_eq!(may_watch, is_readable, "{keys:?} with {granted:?}");
