@@ -29,7 +29,7 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of the finding. Its section in `docs/runbook.md` and its alert have the same name.
+    /// The name of the finding. The finding's section in `docs/runbook.md` and its alert are named after it.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
@@ -255,7 +255,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     }
     let mut next = start(member);
     if statuses(all).next().is_none() {
-        // No member answers, so nothing more is known. A lost disk is not mentioned: a new one has no cluster to join.
+        // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
+        // would have no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
         next.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
@@ -369,7 +370,7 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // The skew is measured from the median of all clocks. They include the clock of this machine, whose offset is 0.
+    // The skew is measured from the median of all clocks. The clock of this machine counts too, with an offset of 0.
     let mut offsets: Vec<i64> =
         subject.members.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
     offsets.push(0);

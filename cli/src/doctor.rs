@@ -37,7 +37,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     })
 }
 
-/// The findings that a member shows in its console. It makes no test commit, because a page must not write.
+/// The findings that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
+/// because viewing a web page must not write to the cluster.
 pub fn examine(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
     let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));

@@ -93,7 +93,8 @@ impl ClusterHealth {
         let deadline = clock.now() + global.timeout;
         loop {
             let members = ask_all(global)?;
-            // Waiting for a hung member may have used up the timeout, so the commit gets a minimum time.
+            // Waiting for a hung member may have used up the timeout, so the test commit has a minimum timeout of its
+            // own.
             let left = deadline.since(clock.now());
             let commit = test_commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {

@@ -68,8 +68,8 @@ struct FileSummary {
     bytes: u64,
     /// The number of intact records.
     records: usize,
-    /// The number of corrupt records. A corrupt record is counted only if its slot in the id table still gives
-    /// its index.
+    /// The number of corrupt records. A corrupt record is counted only if its log index can still be read from its slot
+    /// in the id table.
     corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,

@@ -139,7 +139,8 @@ fn run_single(
     Ok(printed.exit)
 }
 
-/// Implements `--show-revision`. A request that changes nothing returns an earlier write's revision, which is hidden.
+/// Implements `--show-revision`. A request that changes nothing returns the revision of an earlier write. That revision
+/// is not printed, because `ios undo` with it would take back the earlier write.
 fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
     if global.show_revision {
         notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });

@@ -22,7 +22,8 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The audit log stays on unless the filter names it, so that a quieter level does not end it unnoticed.
+/// Parses the value of `--log`. The audit log stays on unless the filter names the target `audit`. Otherwise a quieter
+/// level such as `error` would silently turn the audit log off.
 fn parse(filter: &str) -> Result<Targets, CommandError> {
     let targets = filter.parse::<Targets>().map_err(|error| {
         CommandError::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug"))

@@ -238,7 +238,8 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
     let deadline = clock.now() + timeout;
     loop {
         match Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster()) {
-            // Retry: a busy member may not verify the password within one attempt (1 s), but caches the result.
+            // A busy member may need longer than one attempt (1 s) to verify the password. The member caches the
+            // result, so a retry can succeed.
             Err(ChangeError::Unreachable(why)) if why.ends_with("timed out") && clock.now() < deadline => {}
             Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, why)),
             result => return Ok(result?),

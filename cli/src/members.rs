@@ -41,7 +41,7 @@ pub struct PolledMember {
     pub clock_offset_ns: i64,
     /// Whether a process accepted the connection, even if it did not answer as a member.
     pub is_connected: bool,
-    /// How the member was started, if its own report or that of another member says so.
+    /// How the member was started, if that is known from its own report or from another member's.
     pub start: Option<StartInfo>,
 }
 
@@ -108,8 +108,9 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     Ok(members)
 }
 
-/// The members as the surveying member sees them. None counts as local, because the user is at a browser. A member that
-/// runs but cannot be asked is left out: the surveying member already reports the missing link.
+/// The members as the surveying member sees them, for the web console. No member counts as local, because the user's
+/// browser may be on any machine. A member that runs but that the survey cannot reach is left out: the surveying member
+/// already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let (own, latency) = (&overview.own, overview.duration);
     let midpoint_ns = own.host.unix_ns.saturating_sub(latency.0 / 2);

@@ -34,7 +34,8 @@ impl Moment {
             Moment::Time(time) => time,
         };
         let ((revision, current), future) = (search(connection, time)?, future());
-        // A change with a timestamp in the future may really be older than the requested moment.
+        // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
+        // be older than the requested moment, so `revision` cannot be trusted.
         if revision < current && time < future && search(connection, future)?.0 == revision {
             let why = format!(
                 "not done: the times after revision {revision} lie in the future; give a revision, and see `ios doctor`"

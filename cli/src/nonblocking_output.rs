@@ -2,7 +2,7 @@
 //!
 //! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not wait for it.
 //! So other threads only append to a buffer of at most [`BUFFER_BYTES_MAX`] bytes, and one thread per stream writes
-//! it out. Lines that do not fit are dropped, and their number is logged once there is room again.
+//! that buffer out. Lines that do not fit are dropped, and their number is logged once there is room again.
 
 use std::{
     io::{self, ErrorKind, Write},

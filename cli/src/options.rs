@@ -56,10 +56,10 @@ pub struct Global {
 }
 
 impl Global {
-    /// `IOS_CONFIG` and `IOS_ENDPOINTS`, which select the cluster, as they must be set for a user's command. An `ios`
-    /// call inside that command must use the same cluster as this process, even if an option has overridden the
-    /// inherited variables. Returns nothing if this process has inherited neither. An empty variable counts as unset.
-    /// The TLS variables are passed on as well.
+    /// The values of `IOS_CONFIG` and `IOS_ENDPOINTS` for a user's command that this process runs, as in `ios lock`. An
+    /// `ios` call inside that command must use the same cluster as this process, even if an option has overridden the
+    /// inherited variables. Returns nothing if this process has inherited neither variable. An empty variable counts as
+    /// unset. The TLS variables are passed on as well.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =

@@ -18,7 +18,8 @@ use std::{
     sync::OnceLock,
 };
 
-/// A longer cell does not widen its column. Otherwise one long key would add its length to every row.
+/// A cell with more characters than this does not widen its column. Otherwise one long key would add its length to
+/// every row.
 const PADDED_CHARS_MAX: usize = 256;
 
 static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();

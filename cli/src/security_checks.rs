@@ -123,7 +123,8 @@ fn probe(address: &str, tls: Option<&Tls>, remedy: &str) -> Verdict {
     let refusal = if tls.is_some() { "it requires a certificate" } else { "it speaks only TLS" };
     match error.map(|error| io::Error::from(error).to_string()) {
         Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
-        // A wrong-port error fails the check: it shows that a peer port has read the request.
+        // A wrong-port error is left to the next arm and fails the check, because it shows that a peer port has read
+        // the request.
         Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
         _ => Verdict::Fail(format!("{address} answers {remedy}")),
     }

@@ -47,7 +47,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
 }
 
 /// Calls `write` to change a data directory, for example to format it. If root does this in another user's directory,
-/// that user gets the files, and a notice says so.
+/// that user becomes the owner of the files, and a notice says so.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
@@ -110,7 +110,8 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
-        // Forward instead of redirecting, because only this member treats the client as root.
+        // This member forwards requests to the leader. It must not redirect the client there, because only this member
+        // treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
     let server = Server::start_with_doctor(config, empty_store(&file), doctor);

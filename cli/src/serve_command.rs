@@ -1,7 +1,7 @@
 //! The shell commands that start and stop a member.
 //!
-//! `ios dev` prints them. Each member also sends the commands for itself to its peers, so that `ios doctor` can print
-//! how to restart a member that is down.
+//! `ios dev` prints them. Each member also sends its own start and stop commands to its peers, so that `ios doctor` can
+//! print how to restart a member that is down.
 
 use crate::{
     config::{self, Listen},

@@ -67,7 +67,7 @@ pub fn exit_with_signal(signal: i32) -> ! {
 }
 
 /// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because the
-/// kernel does not deliver a signal to PID 1 unless it has a handler.
+/// kernel delivers to PID 1 only the signals for which a handler is installed.
 pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_with_signal(signal)) } else { Ok(()) }
 }

@@ -217,7 +217,7 @@ impl KeysArguments {
     }
 }
 
-/// What a command prints: as lines, and as JSON.
+/// The output of a command, both as lines and as JSON.
 type Printed = (Vec<String>, Value);
 
 struct Session<'g> {
@@ -290,7 +290,8 @@ impl Session<'_> {
         }
     }
 
-    /// The role of a deleted user stays, and a new user with the same name must not inherit its rights.
+    /// Fails if a role named `name` exists without a user of that name. Deleting a user leaves the role that `--prefix`
+    /// added, and a new user with the same name must not inherit the rights of that role.
     fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
         if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
             let why = format!("not done: --prefix adds the role {name}, which exists; see `ios role delete --help`");

@@ -127,8 +127,8 @@ const CALLER_OVERHEAD: usize = 2;
 pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 
 impl Command {
-    /// Encoded size in bytes, plus the size of a caller record unless `caller` is anonymous. A batch has that record
-    /// only if the previous command has a different caller.
+    /// Encoded size in bytes, plus the size of a caller record unless `caller` is anonymous. This is an estimate: a
+    /// batch has a caller record before a command only if the previous command has a different caller.
     #[inline]
     pub fn size_with_caller(&self, caller: CallerRef<'_>) -> usize {
         self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }

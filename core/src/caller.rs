@@ -1,8 +1,8 @@
 //! The caller of a request: user, network address and program.
 //!
 //! The member that holds the connection fills in the user and the address, so a client cannot forge them. The program
-//! name comes from the client, and nothing verifies it. A [`Caller`] is created once per connection, and shared by
-//! its requests. It has the same encoding in memory as in a [batch](crate::batch), so applying a write can borrow a
+//! name comes from the client, and nothing verifies it. A [`Caller`] is created once per connection, and shared by its
+//! requests. A caller has the same encoding in memory as in a [batch](crate::batch), so applying a write can borrow a
 //! [`CallerRef`] from the batch's bytes. The encoding is:
 //!
 //! ```text
@@ -205,7 +205,8 @@ impl<'a> CallerRef<'a> {
         Some(xxh3_64_with_seed(names, xxh3_64_with_seed(ip, seed)))
     }
 
-    /// Whether the request is in a session that belongs to a member, and not to its user.
+    /// Whether this caller's request is sent in a session that a member owns, rather than in one that the caller's user
+    /// owns.
     pub(crate) fn is_in_session_of_member(self) -> bool {
         let (kind, _) = self.kind();
         kind == MEMBER || kind & RELAYED != 0
@@ -237,8 +238,8 @@ impl<'a> CallerRef<'a> {
         non_empty_str(self.parts()[2])
     }
 
-    /// The bytes of the IP address, the user's name and the program, unchecked. All connections of one client have the
-    /// same ones.
+    /// The raw bytes of the IP address, the user's name and the program, without validation. The port is left out, so
+    /// the result is the same for all connections of one client.
     #[inline]
     pub fn author_bytes(self) -> [&'a [u8]; 3] {
         let ([address, _, program], (kind, rest)) = (self.parts(), self.kind());

@@ -89,7 +89,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
 /// when the finding's own commands address a more likely cause.
 pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
-    // The machine is removed from the text, because the finding already mentions it.
+    // The name of the machine is removed from the text, because the finding already mentions that machine.
     let text = text.replacen(&member.machine_suffix(), "", 1);
     commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
 }

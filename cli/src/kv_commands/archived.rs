@@ -1,4 +1,4 @@
-//! `--archive`: the command reads from a state that is rebuilt in memory, in place of the cluster.
+//! `--archive`: instead of asking the cluster, the command rebuilds a state from an archive in memory, and reads that.
 
 use super::{
     arguments::{FromArchive, History, KvCommand},
@@ -23,7 +23,8 @@ use iosdb_store::{
 };
 use std::os::unix::ffi::OsStrExt;
 
-/// The history is replayed in pieces. After a piece with fewer bytes of history than this, the next one is longer.
+/// The archive is replayed in pieces, each starting at a base. If a piece yields fewer bytes of history than this, the
+/// next piece spans twice as many bases.
 const SMALL_HISTORY_BYTES: u64 = 16 << 20;
 
 /// Returns `None` for a command without `--archive`.
@@ -65,7 +66,7 @@ struct Search<'a> {
     global: &'a Global,
     archive: &'a Archive,
     catalog: &'a Catalog,
-    /// Changes up to here are too old.
+    /// The lower bound from `--from`: only changes after this point are printed.
     after: Option<Until>,
     until: Until,
     /// `query.limit` is the number of changes that may still be printed.
@@ -111,7 +112,9 @@ impl Search<'_> {
         self.query.limit > 0 && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))
     }
 
-    /// Goes back from base to base, so a busy key needs only the newest segments, and a quiet one few bases.
+    /// Prints the changes of one period, going backwards from base to base. For a key that changes often, the newest
+    /// segments are enough to reach the limit. For a key that rarely changes, the stride keeps doubling, so only a few
+    /// bases are loaded.
     fn print(&mut self, Period { start, mut end }: Period) -> Result<(), CommandError> {
         let (after, mut stride) = (self.after, 1);
         let mut bases: Vec<_> = self.catalog.bases.range(start..=end).filter(|it| self.until.reaches(**it)).collect();
@@ -126,8 +129,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Prints the changes after `base`, and returns their size. A replay keeps only the newest ones, so it is repeated
-    /// for the others.
+    /// Prints the changes after `base`, and returns their size in bytes. A replay may compact its older changes to save
+    /// memory. In that case the replay is repeated, and stops before the oldest change that it kept last time.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
         let (after, mut bytes, mut needs_older) = (self.after, 0, true);
         while needs_older && self.query.limit > 0 {
@@ -137,7 +140,8 @@ impl Search<'_> {
             needs_older = oldest > base.revision;
             let first = match needs_older {
                 true => oldest,
-                // The first base also knows the last write of a key before it.
+                // A base also records the last write of each key. No segment has the writes before the first base, so
+                // the query includes them here.
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };

@@ -57,7 +57,8 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
         )
     })?;
     print_number(global, "deleted", prefix, deleted, revision)?;
-    // A large deletion can push its own beginning out of the history.
+    // A large deletion can overflow the history, so that its own first revisions are compacted and cannot be undone. A
+    // read at the first revision detects that.
     let probe = Range { at: revisions[0], part: Part::Keys, ..Range::new(Keys::One(prefix)) };
     if revisions.len() > 1
         && let Ok(answer) = connection.ask(Access::Read, encode_list(&[Operation::Range(probe)]).into())
@@ -74,7 +75,8 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
 
 fn undo_command(prefix: &[u8], revisions: &[Revision]) -> Option<String> {
     let (first, last) = (revisions.first()?, revisions.last()?);
-    // Other clients may have written between two of the revisions.
+    // Other clients may have written between two of the revisions. With `--deleted`, the undo restores only deleted
+    // keys, and leaves the puts of those clients alone.
     let revisions = if first == last { first.to_string() } else { format!("{first}..{last} --deleted") };
     Some(match str::from_utf8(prefix) {
         Ok("") => format!("ios undo {revisions}"),

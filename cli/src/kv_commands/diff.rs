@@ -1,4 +1,5 @@
-//! `ios diff`: the keys whose values differ between two states. It reads only the changes between them.
+//! `ios diff`: the keys whose values differ between two states. The command reads only the changes between the two
+//! states.
 
 use super::{
     arguments::Diff,
@@ -23,7 +24,8 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Re
     let mut range_end = Vec::new();
     let keys = Keys::with_prefix(arguments.prefix.required(arguments.prefix_argument.as_ref())?, b"", &mut range_end);
     let (first, last) = (Revision(from.0.saturating_add(1)), to.unwrap_or(Revision(u64::MAX)));
-    // The last change of each key, encoded, with the previous entry of its first change.
+    // For each key, all its changes merged into one encoded event: the last change, with `previous` taken from the
+    // first change.
     let mut merged: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     let end = read_pages(connection, ChangeQuery { first, last, ..ChangeQuery::new(keys) }, |changes| {
         for mut change in changes.iter().copied() {
@@ -69,7 +71,8 @@ fn decode(encoded: &[u8]) -> StampedEvent<'_> {
     StampedEvent::decode(&mut Cursor::new(encoded)).expect("this command has encoded it")
 }
 
-/// The lines of two values, without those at the start and at the end that both have.
+/// Formats the old lines with `-` and the new lines with `+`. Leading and trailing lines that both values share are
+/// left out.
 fn changed_lines(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let [old, new]: [Vec<&[u8]>; 2] =
         [old, new].map(|value| value.into_iter().flat_map(|value| value.split(|byte| *byte == b'\n')).collect());

@@ -336,8 +336,8 @@ pub fn import(
         longest = longest.max(key.len()).max(value.len());
     }
     if longest > VALUE_LIMIT_MIN {
-        // Probe the member's `max_request_bytes` before writing anything. The limit also applies to keys, so a read
-        // suffices.
+        // Probe the member's `max_request_bytes` before writing anything. The limit applies to keys as well as values,
+        // so it is enough to read a key that is as long as the longest key or value in the file.
         connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
     }
     let total = reader.keys;
@@ -394,7 +394,8 @@ impl Import<'_> {
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
-        // A gap is the range between two consecutive keys of the export. With `replace`, its keys are deleted.
+        // A gap is the range between two consecutive keys of the export. With `replace`, the keys that the store has in
+        // a gap are deleted.
         let mut gap_start = prefix.clone();
         loop {
             let (entries, is_last_batch) = read_batch(reader)?;

@@ -319,7 +319,8 @@ impl Import<'_> {
         self.write(&changes, request_bytes)
     }
 
-    /// Writes changes with as few requests as possible. Only a request for one key exceeds `request_bytes`.
+    /// Writes changes with as few requests as possible. A request exceeds `request_bytes` only if it holds a single
+    /// key.
     fn write(&mut self, changes: &Changes, request_bytes: usize) -> Result<(), CopyError> {
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
         self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
@@ -463,7 +464,8 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |entry| entry.mod_revision)
 }
 
-/// The error for a batch that the member refuses for its size. It names the key that takes the most bytes.
+/// The error for a batch that the member refuses as too large. The message names the key that, with its value, takes
+/// the most bytes.
 fn too_large(batch: &[u8], refusal: &CommandError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),

@@ -15,10 +15,10 @@ use std::os::unix::ffi::OsStrExt;
 
 /// The help text of `--limit` quotes this number.
 const DEFAULT_LIMIT: u32 = 100;
-/// The table shows this much of a value.
+/// The table shows at most this many bytes of a value.
 const SHOWN_BYTES: u32 = 60;
 
-/// What the last page says about the history.
+/// The result of [`read_pages`]: how far it has read, and the state of the history according to the last page.
 pub(super) struct End {
     /// The highest revision that was read.
     pub last: Revision,
@@ -59,7 +59,7 @@ impl Printer {
         Self { format: global.output.unwrap_or(Format::Table), widths: [0; 6], is_empty: true }
     }
 
-    /// The query for the changes of all revisions.
+    /// Builds the query for `arguments`, over all revisions. The caller must still apply `--from` and `--to`.
     pub fn query<'a>(
         &self,
         arguments: &'a History,

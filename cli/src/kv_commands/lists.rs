@@ -101,7 +101,8 @@ pub fn count(
     Ok(Exit::Ok)
 }
 
-/// Deletes keys with as many requests as it takes. `on_deleted` gets the count and the revision of each.
+/// Deletes keys with as many requests as it takes. `on_deleted` is called after each request, with the number of
+/// deleted keys and the revision.
 pub(super) fn delete_keys(
     connection: &mut Connection,
     keys: Keys<'_>,

@@ -1,7 +1,7 @@
-//! `ios undo` and `ios revert`: read a [plan](iosdb_store::undo), show it, ask, and write it.
+//! `ios undo` and `ios revert`: read a [plan](iosdb_store::undo), show it, ask for confirmation, and apply it.
 //!
-//! The whole plan is read first. So the writes are those that were shown, and they do not need the history, which they
-//! may push out of the memory themselves.
+//! The whole plan is read before the first write. So the command writes only what it has shown, and no longer needs the
+//! history while it writes. That matters because its own writes may cause the history to be compacted.
 
 mod report;
 mod spool;
@@ -81,7 +81,8 @@ fn revert_from(
         None => read_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
     };
     if let Moment::Time(time) = to {
-        // An age would mean a later moment in a second run, perhaps one after the mistake.
+        // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
+        // one after the mistake that is being reverted.
         notice(format_args!("to repeat or continue this revert, use --to {time}"));
     }
     confirm_and_apply(connection, global, options, plan)
@@ -114,7 +115,8 @@ fn read_source(cluster: &mut Connection, source: &mut Connection, mut merge: Mer
     Ok(plan)
 }
 
-/// Repeats a read that has timed out, unless there is no work to lose yet.
+/// Sends a read, and retries it after a timeout, so that the pages already in `plan` are not lost. While `plan` is
+/// still empty, a timeout fails at once.
 fn read(connection: &mut Connection, request: &Bytes, plan: &Spool) -> Result<Answer, CommandError> {
     let mut failures = 0;
     loop {

@@ -3,8 +3,8 @@
 //! disk has been unreachable for `replace_after`.
 //!
 //! The directory is marked as joining before the member joins, and stays marked until the disk is a voter. So the
-//! replacement continues after a restart. A joining disk is a learner. So is an old disk that was replaced, but that
-//! one has no mark, so it never tries to become a voter again.
+//! replacement continues after a restart. Both a joining disk and an old disk that was replaced are learners. The old
+//! disk has no mark, so it never tries to become a voter again.
 //!
 //! A replacement is safe even if the old disk is still running: the leader changes the voters through the log, as for
 //! `ios member replace`. The wait for `replace_after` only gives the old disk time to come back.
@@ -38,7 +38,8 @@ use std::{
 
 /// The interval at which the members are polled.
 const POLL_INTERVAL: Span = Span::millis(500);
-/// The other members close the link of a disk that they do not admit, so only their logs have the reason.
+/// The hint that a new disk logs while it has no link. If the other members do not admit a disk, they just close its
+/// link, and log the reason themselves. So the new disk can only guess the reason.
 const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add its id and host to \
     the file that `admitted` in [tls] names, at every member";
 

@@ -2,9 +2,9 @@
 //!
 //! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
-//! directory. That leaves `ios restore` as the only way to create a cluster, of any size, from existing data.
-//! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is known
-//! for certain.
+//! directory. So `ios restore` remains the only way to create a cluster from existing data, and the new cluster can
+//! have any size. [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the
+//! log is known for certain.
 
 pub mod advice;
 pub mod arguments;

@@ -1,4 +1,4 @@
-//! `ios top`, `ios clients` and `ios du`: who uses the cluster, and what fills it.
+//! `ios top`, `ios clients` and `ios du`: which clients use the cluster, and which keys take up its space.
 
 mod clients;
 mod du;
@@ -70,7 +70,8 @@ fn is_json(global: &Global) -> bool {
     global.output == Some(Format::Json)
 }
 
-/// A table whose last line says how many of `count` rows it leaves out.
+/// Formats `rows` as a table. `count` is the total number of rows. If `rows` has fewer, a last line says how many are
+/// left out.
 fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize) -> String {
     let rows = Vec::from_iter(rows);
     match count.saturating_sub(rows.len()) {
@@ -79,7 +80,7 @@ fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize
     }
 }
 
-/// A cell of a table, which is never empty.
+/// Formats a cell of a table. Empty content is shown as `-`.
 fn cell(bytes: impl AsRef<[u8]>) -> String {
     match bytes.as_ref() {
         b"" => "-".to_owned(),

@@ -1,4 +1,4 @@
-//! Asks all members about a topic, through any one that answers.
+//! Runs a survey: connects to the first member that answers, which then asks all other members about a topic.
 
 use crate::{
     client_tls::{at, tls},
@@ -21,7 +21,7 @@ pub struct Surveyor {
     cluster: ClusterId,
     /// The given addresses, and those that members have reported. The first one is in use.
     endpoints: Vec<String>,
-    /// Kept open, so that a live table logs in only once.
+    /// The connection stays open between surveys, so that `ios top` does not log in again for each redraw.
     connection: Option<DirectConnection>,
     timeout: Span,
 }

@@ -16,10 +16,10 @@ use iosdb_gateway::messages::iospb::{TopClient, TopPrefix, TopResponse, Traffic}
 use serde_json::{Value, json};
 
 const TRAFFIC_HEADING: [&str; 7] = ["REQ/S", "WRITE/S", "ERR/S", "IN/S", "OUT/S", "MEAN", "MAX"];
-/// The lines of the live table that are not rows.
+/// The number of terminal lines that the live display reserves for its title, headings and other text around the rows.
 const FRAME_LINES: usize = 8;
 
-/// With `interval`, redraws the table if there is a terminal.
+/// If `interval` is set and stdout is a terminal, keeps redrawing the tables. Otherwise, and in JSON, prints once.
 pub fn run(global: &Global, interval: Option<Span>, rows_max: usize) -> Result<Exit, CommandError> {
     let mut surveyor = Surveyor::new(global)?;
     let top: TopResponse = surveyor.ask(Topic::Top)?;
@@ -72,7 +72,7 @@ fn cells(traffic: Option<Traffic>) -> Vec<String> {
     [&[it.requests, it.writes, it.errors].map(rate)[..], &sizes, &latencies].concat()
 }
 
-/// Rounded to two decimals.
+/// Converts a rate per minute to a rate per second, rounded to two decimals.
 fn per_second(per_minute: u64) -> f64 {
     (per_minute as f64 / 0.6).round() / 100.0
 }

@@ -1,4 +1,5 @@
-//! `ios backup --follow` into a directory, and the commands that read the archive. `cli/compat/archive.rs` has S3.
+//! `ios backup --follow` into a directory, and the commands that read the archive. `cli/compat/archive.rs` tests
+//! archives in S3.
 
 use crate::fixture::{
     Cluster, Process,
@@ -120,7 +121,7 @@ fn pruning_deletes_old_objects_and_no_other_file() {
 }
 
 #[test]
-fn a_cluster_on_an_old_copy_of_its_data_does_not_spoil_the_archive() {
+fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive() {
     let (mut cluster, archive) = start("");
     drop(archive.follow(&cluster, QUICKLY));
     let (data, copy) = (cluster.data(0), cluster.root.path().join("copy"));

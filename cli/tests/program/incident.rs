@@ -15,7 +15,7 @@ fn each_question_is_answered_by_one_command() {
         answer.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
 
-    // On a busy machine, the set-up of the incident may be the busiest client for some seconds.
+    // On a busy machine, the commands that set up the incident may rank as the busiest client for some seconds.
     eventually("the collector is the one who hammers the cluster", || {
         let top = &ask(&["top"])[0];
         top["clients"][0]["program"] == "collector" && top["prefixes"][0]["prefix"] == FLOODED

@@ -124,7 +124,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
 }
 
 #[test]
-fn undo_asks_and_keeps_what_is_written_during_the_question() {
+fn undo_asks_for_confirmation_and_keeps_writes_made_during_the_prompt() {
     let cluster = one_member_cluster();
     cluster.ios(&["txn", "put a 1; put b 1"]);
     for (answer, key, result) in [("\n", "c", "not done"), ("y\n", "b", "1 deleted, 1 left alone")] {

@@ -1,4 +1,4 @@
-//! Compares the OpenAPI file that a member serves with what that member does.
+//! Checks that a member's HTTP responses match the OpenAPI file that the member serves.
 
 use crate::fixture::{
     Cluster, eventually,
@@ -39,12 +39,13 @@ fn a_missing_unknown_or_mistyped_field_does_not_fit() {
     assert_eq!(values.map(|value| fits(&schema, &schema, &value)), [true, false, false, false]);
 }
 
-/// The body of a request.
+/// An example request body for an operation of the OpenAPI file.
 fn example<'a>(path: &str, operation: &'a Value) -> &'a str {
     let is_stream = operation["responses"]["default"]["$ref"] == "#/components/responses/StreamError";
     match operation["requestBody"]["content"]["text/plain"]["example"].as_str() {
         Some(line) => line,
-        // A stream would not end, so it is only refused.
+        // A successful stream would never end. So a stream gets an invalid body, and only its error response is
+        // checked.
         None if is_stream => "[",
         None if path.starts_with("/v3/") => r#"{"key": "Qg==", "lease": 404}"#,
         None => "",
@@ -85,7 +86,7 @@ fn every_route_is_described_and_answers_as_described() {
             let content = &resolve(&api, responses.get(status.to_string()).or(error).expect(&context))["content"];
             let (kind, content) = content.as_object().unwrap().iter().find(|it| head.contains(it.0)).expect(&context);
             if kind == "application/json" {
-                // A long reply has the lengths of its chunks between its lines.
+                // A long reply uses chunked encoding, in which lines with chunk lengths alternate with lines of data.
                 let skipped = usize::from(head.contains("chunked"));
                 let text: String = body.split("\r\n").skip(skipped).step_by(2).collect();
                 assert!(fits(&api, &content["schema"], &serde_json::from_str(&text).expect(&context)), "{context}");

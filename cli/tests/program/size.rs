@@ -19,7 +19,7 @@ fn call(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
     serde_json::from_str(&body).unwrap()
 }
 
-/// A put of about `bytes` zeros. Four digits are a valid key in base64.
+/// A put request whose value has about `bytes` zero bytes. `key` is padded to four digits, which makes it valid base64.
 fn put_request(key: usize, bytes: usize) -> Value {
     json!({"key": format!("{key:04}"), "value": "AAAA".repeat(bytes / 3)})
 }
@@ -34,7 +34,8 @@ fn metric(cluster: &Cluster, id: u8, name: &str) -> f64 {
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or_else(|| panic!("{page}"))
 }
 
-/// The peak of the resident memory, without the program's code, which is several times larger in a debug build.
+/// The peak resident memory of a member. The program's code is not counted, because a debug build has several times as
+/// much code.
 #[cfg(target_os = "linux")]
 fn peak_memory(cluster: &Cluster, id: u8) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).as_raw_nonzero())).unwrap();

@@ -32,7 +32,7 @@ fn large_values_come_back_through_a_failover_and_a_compaction() {
 }
 
 #[test]
-fn nothing_is_written_without_consent_and_errors_say_what_helps() {
+fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
     let cluster = cluster_after(&["put a 1; put b 1", "put a 2; put b 2"]);
     for (line, code, part) in [
         ("undo 3", 4, "add --yes"),
@@ -64,7 +64,7 @@ fn a_deletion_that_outgrows_the_history_says_what_can_be_taken_back() {
 }
 
 #[test]
-fn http_previews_and_overwrites_nothing_after_the_preview() {
+fn http_revert_keeps_writes_made_after_its_preview() {
     let cluster = cluster_after(&["put k1 1; put k2 1; put z 1", "delete --prefix k; put k3 2; delete z"]);
     let preview = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "dry_run": true}));
     assert_eq!([&preview["restored"], &preview["deleted"], &preview["last_revision"]], ["2", "1", "3"]);

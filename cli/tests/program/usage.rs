@@ -1,4 +1,4 @@
-//! `ios top`, `ios clients`, `ios du`, their HTTP endpoints, and the line of a slow request.
+//! `ios top`, `ios clients`, `ios du`, their HTTP endpoints, and the log line for a slow request.
 
 use crate::fixture::{
     Cluster, Process, TIMEOUT, code_and_text, connect, eventually,

@@ -64,7 +64,7 @@ fn tokens(text: &str) -> Vec<&str> {
     tokens
 }
 
-/// Finds the paths that start at the crate root, and returns the first segment after the root of each. `tokens` come
+/// Finds the paths that start at the crate root. For each path, returns the first segment after the root. `tokens` come
 /// from a module `depth` levels below the root.
 fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let prefixes = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];

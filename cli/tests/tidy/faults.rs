@@ -8,8 +8,8 @@ pub const PAGE: &str = "docs/prototype-faults.md";
 /// Number of faults on the page. They all stay listed, because a fixed fault could come back.
 pub const FAULT_COUNT: usize = 23;
 
-/// The table row of one fault. It lists the regression tests, and says how the fault was reintroduced to check that
-/// the tests catch it.
+/// The table row of one fault. The row lists the regression tests, and says how the fault was reintroduced to check
+/// that the tests catch the fault.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,
@@ -55,7 +55,7 @@ fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Whether `test` exists. It is either the path of a file, or `path::name` for a test in that file.
+/// Whether a test exists. `test` is either the path of a file, or `path::name` for a test in that file.
 fn exists(tree: &Tree, test: &str) -> bool {
     match test.split_once("::") {
         Some((path, name)) => tree.files.get(path).is_some_and(|text| text.contains(&format!("#[test]\nfn {name}()"))),

@@ -86,7 +86,7 @@ fn link_targets(text: &str) -> impl Iterator<Item = &str> {
     inline.chain(reference_style).filter_map(|target| target.split('#').next())
 }
 
-/// The path from the root to `target`, which a page in `folder` links to.
+/// Resolves the link `target` of a page in `folder` to a path relative to the root.
 fn resolve(folder: &str, target: &str) -> String {
     let mut path: Vec<&str> = folder.split_terminator('/').collect();
     for part in target.split('/') {

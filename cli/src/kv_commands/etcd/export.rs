@@ -54,7 +54,8 @@ pub fn export(
         let CommandError { exit, message, .. } = error.into_command_error();
         CommandError::new(exit, format!("{message}; to resume, repeat the command with --replace"))
     })?;
-    // etcdutl adds this number to etcd's current revision, which may already be high after an earlier rollback.
+    // etcdutl adds `bump` to etcd's current revision. That revision may already be high after an earlier rollback, so
+    // it is subtracted here.
     let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {

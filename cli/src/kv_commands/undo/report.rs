@@ -1,4 +1,5 @@
-//! Prints a plan, and what became of it. In JSON, each step is a line, and the last line has the totals.
+//! Prints the plan of an undo, and the result of applying it. In JSON, each step is a line, and the last line has the
+//! totals.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -13,7 +14,8 @@ use serde_json::{Map, Value, json};
 
 /// The number of writes that are shown as text without `--dry-run`. Keys that are left alone are always shown.
 const SHOWN_WRITES_MAX: u64 = 20;
-/// Below the length to which a step cuts the replaced value, so that a cut value can be recognized.
+/// The number of bytes of a value that are shown. A step truncates the replaced value to [`REPLACED_BYTES_MAX`]. This
+/// limit is lower, so that a truncated value is always shown with `...`.
 const SHOWN_BYTES_MAX: usize = REPLACED_BYTES_MAX / 2;
 
 pub struct Report {
@@ -68,7 +70,7 @@ impl Report {
         self.progress = Some(ProgressBar::new(std::mem::take(&mut self.counts).written()));
     }
 
-    /// Prints the steps of a page that did not go as planned.
+    /// Counts the applied steps of one page, and prints each step whose outcome differs from the plan.
     pub fn add_applied<'a>(
         &mut self,
         planned: impl Iterator<Item = Step<'a>>,

@@ -1,4 +1,4 @@
-//! The pages of a plan: the first ones in memory, the others in a temporary file without a name.
+//! Stores the pages of an undo plan: the first pages in memory, the rest in an unlinked temporary file.
 
 use crate::{exit::CommandError, temp_dir};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use std::{
     os::unix::fs::FileExt,
 };
 
-/// A small plan needs no writable directory.
+/// A plan of up to this many bytes stays in memory, so it needs no writable temporary directory.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Default)]

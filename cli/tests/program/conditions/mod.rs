@@ -173,8 +173,8 @@ fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    // `etcdctl endpoint health` sends a read and this request. Reads still work, so only a failure of this request can
-    // make it report the stall.
+    // `etcdctl endpoint health` sends a read and the alarm request below. Reads still work, so `etcdctl` reports the
+    // stall only if this request fails.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }

@@ -164,7 +164,7 @@ fn non_loopback_listener_needs_tls_or_insecure_opt_in() {
 }
 
 #[test]
-fn a_new_connection_replaces_one_of_a_user_only_after_its_handshake() {
+fn new_connection_must_finish_its_handshake_before_it_evicts_an_authenticated_one() {
     let cluster = start_secure(1, "[node]\nclients_max = 8\n");
     let address = cluster.client_address(0);
     let users: Vec<_> = (0..8).map(|_| served(&cluster, address, &native(), Some("users/root")).unwrap()).collect();

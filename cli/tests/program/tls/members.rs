@@ -51,7 +51,8 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
 fn dialer_rejects_a_certificate_for_the_wrong_host() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
-    // n0 has the certificate of n1, and cannot connect to n1, so only the dialer's check is tested.
+    // n0 presents the certificate of n1. n1 listens on another port, so n0 cannot dial it. Only n1 dials, which tests
+    // the dialer's check alone.
     run(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));

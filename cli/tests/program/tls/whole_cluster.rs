@@ -1,4 +1,5 @@
-//! A whole cluster with TLS: all commands and clients, what the network sees, and changes under load.
+//! A whole cluster with TLS: all commands and clients, captured network traffic, and changes to the TLS setup under
+//! load.
 
 use super::{ROOT_FILES, relay, run, run_as_root, secure, start_secure};
 use crate::fixture::{

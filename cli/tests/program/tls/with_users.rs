@@ -1,4 +1,4 @@
-//! TLS and users together: how clients authenticate, and what members and tools need once authentication is on.
+//! TLS and users together: how clients authenticate, and which rights members and tools need once authentication is on.
 
 use super::{ROOT_FILES, mint, run, run_as_root, secure, start_secure};
 use crate::fixture::{

@@ -258,7 +258,8 @@ fn sessions_have_owners_and_revocation_cancels_a_watch() {
     }
     assert_eq!(refusal(root.ask(secret)), None);
 
-    // The gateway's session still belongs to the member, although eve's write is the first to use it.
+    // The gateway's session still belongs to the member, although eve's write is the first to use it. So eve cannot
+    // close that session, and root's write still succeeds afterwards.
     as_root(&cluster, &["role", "add", "r"]);
     as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
     as_root(&cluster, &["user", "grant", "eve", "r"]);

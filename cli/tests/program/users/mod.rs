@@ -225,7 +225,7 @@ fn a_user_is_not_added_if_the_role_for_his_prefix_exists() {
 }
 
 #[test]
-fn undo_and_the_list_of_locks_keep_to_the_keys_of_their_user() {
+fn undo_and_lock_ls_are_limited_to_the_keys_that_the_user_may_read() {
     let (cluster, _) = protected(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/"]);
     let run = |user, line: &[&str]| code_and_text(&mut command_of(&cluster, user, line));
@@ -241,7 +241,7 @@ fn undo_and_the_list_of_locks_keep_to_the_keys_of_their_user() {
 }
 
 #[test]
-fn the_role_backup_follows_a_cluster_whose_archive_has_its_later_users() {
+fn backup_role_may_follow_a_cluster_and_the_archive_includes_users_added_later() {
     let (cluster, _) = protected(1);
     let variables = vec![("IOS_USER", "eve".into()), ("IOS_PASSWORD", "marker-eve".into())];
     let archive = Archive { target: cluster.root.path().join("archive").display().to_string(), variables };

@@ -1,4 +1,4 @@
-//! What each user sees of the others in `ios top`, `ios clients` and `ios du`.
+//! Tests which clients and keys of other users each user can see in `ios top`, `ios clients` and `ios du`.
 
 use super::{as_root, basic, command_of, protected};
 use crate::fixture::{code_and_text, connect, eventually, http::ask, usage::has_row};
