@@ -8,18 +8,19 @@ use iosdb_core::{
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The refusals of one tenant that are logged before its rate limit begins.
+/// How many refusals are logged for one tenant before its rate limit begins.
 const REFUSALS_BURST: u32 = 10;
-/// The most tenants with a rate limit of their own. Further ones share one.
+/// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
 const LIMITERS_MAX: usize = 1024;
 /// All rate limits start anew after this time, so that a tenant cannot silence the log for long.
 const LIMITERS_TTL: Span = Span::secs(60);
-/// The most downloads that are remembered, and the most requests that wait for an answer.
+/// Maximum number of remembered downloads, and also of requests that wait for an answer.
 const REMEMBERED_MAX: usize = 64;
-/// The node sends no answer if the client has disconnected.
+/// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
+/// has disconnected.
 const ANSWER_TIMEOUT: Span = Span::secs(30);
 
-/// A request of an operator that has no answer yet.
+/// An operator's request that has no answer yet.
 struct Pending {
     client: (ConnectionId, RequestKey),
     caller: Caller,
@@ -38,7 +39,7 @@ impl Pending {
 pub(crate) struct AuditLog {
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_end: Time,
-    /// The callers that have recently read a block, with the index of its snapshot.
+    /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
     downloads: VecDeque<(Caller, Index)>,
     pending: VecDeque<Pending>,
 }
@@ -117,7 +118,8 @@ impl AuditLog {
         self.limiters.entry(has_own.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
     }
 
-    /// Whether a request is for a further block of a backup that is in the log. A client may begin with any block.
+    /// Whether a request continues a backup download that the audit log already shows. The block number alone does not
+    /// tell, because a client may begin with any block.
     fn continues_download(&mut self, caller: &Caller, request: &Admin) -> bool {
         let Admin::SnapshotBlock { seal, number } = request else { return false };
         let download = (caller.clone(), seal.index);

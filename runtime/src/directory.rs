@@ -68,7 +68,7 @@ pub struct Directory {
     folder: Folder,
     /// The locked file. `None` if the directory was opened read-only and has no lock file.
     _lock: Option<File>,
-    /// The file of the latest read. It stays open because the kernel tracks read-ahead for each open file.
+    /// The file that was read last. It stays open because the kernel tracks read-ahead for each open file.
     last_read: Option<(FileId, File)>,
 }
 
@@ -185,7 +185,8 @@ impl Directory {
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
         let Some(owner) = Owner::to_preserve_as_root(path) else { return Ok(()) };
         Err(match contents(path)? {
-            // Foreign files mean that the path is wrong, so the error must not advise changing their owner.
+            // Foreign files mean that the path is wrong, so the error must not advise changing the owner of those
+            // files.
             Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
             _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
         })
@@ -241,8 +242,8 @@ impl Directory {
     }
 
     /// The genesis configuration of this directory's cluster. After the bootstrap, the `genesis` file takes precedence
-    /// over `configured`, which may therefore list the current members and settings. The two must agree only in their
-    /// `application`.
+    /// over `configured`. So `configured` may list the current members and settings instead of the initial ones. The
+    /// two must agree only in their `application`.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_usable = |recorded: &Configuration| {
@@ -252,7 +253,8 @@ impl Directory {
         self.recorded_genesis().filter(is_usable).unwrap_or_else(|| configured.clone())
     }
 
-    /// Records the genesis configuration, unless the directory already has it. A torn write counts as absent.
+    /// Records the genesis configuration, unless the directory already has it. A file left by a torn write counts as
+    /// absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             // The process that wrote the file may have been killed before its sync. The file's name becomes durable
@@ -328,7 +330,8 @@ impl Directory {
         Ok(matches!(contents(path)?, Contents::Missing | Contents::Blank))
     }
 
-    /// Locks the directory, whatever it holds, in order to remove it. Fails at once if another process uses it.
+    /// Locks the directory for removal, regardless of its contents. Fails at once if another process uses the
+    /// directory.
     pub fn lock_for_removal(path: &Path) -> Result<Self, DirectoryError> {
         Self::lock_within(path, Duration::ZERO)
     }
@@ -360,7 +363,7 @@ impl Directory {
     }
 
     /// Whether every user of the machine has access. Group permissions do not count, because container orchestrators
-    /// use them.
+    /// use them to give a container access to its volume.
     pub fn is_open_to_all(path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|directory| directory.mode() & 0o007 != 0)
     }
@@ -428,7 +431,8 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| shortages.contains(&error))
 }
 
-/// Locks `lock`, the lock file of the directory at `path`. If another process holds it, tries for at most `timeout`.
+/// Locks `lock`, the lock file of the directory at `path`. If another process holds the lock, tries for at most
+/// `timeout`.
 #[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
 fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -511,7 +515,7 @@ fn names_in(path: &Path) -> io::Result<Vec<String>> {
 }
 
 impl Directory {
-    /// Closes the file of the latest read, which would otherwise keep its disk space after its removal.
+    /// Closes the file that was read last. While a file is open, removing it frees no disk space.
     pub(crate) fn finish_reading(&mut self) {
         self.last_read = None;
     }

@@ -118,8 +118,8 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// The read buffer for peers only. Payloads from peers stay in the log and keep their buffer allocated. If clients
-    /// shared the buffer, the clients' payloads would stay in memory too.
+    /// The read buffer for peers only. Payloads from peers stay in the log, and each keeps the buffer that holds it
+    /// allocated. If clients shared that buffer, the clients' payloads would stay in memory too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,
@@ -451,7 +451,7 @@ impl<S: Service> EventLoop<S> {
         None
     }
 
-    /// Adds the facts that only the runtime knows to the node's reports, and counts refusals.
+    /// Extends the node's reports with the facts that only the runtime knows, and counts refusals.
     fn extend_reports_and_count_refusals(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {

@@ -229,8 +229,8 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
-/// The number of open files. Since Linux 6.2 it is the size of `/proc/self/fd`. The size is tried first, because
-/// counting thousands of entries would delay the event loop.
+/// The number of open files. Since Linux 6.2, the size of `/proc/self/fd` is this number. The size is tried first,
+/// because counting thousands of entries would delay the event loop.
 fn open_files() -> u64 {
     let directory = "/proc/self/fd";
     match fs::metadata(directory).map_or(0, |directory| directory.len()) {

@@ -81,7 +81,8 @@ kinds! {
     LimitReached "limit_reached",
 }
 
-/// Warns if the node sends heartbeats more often than its options say. `heartbeat` is then the interval that it uses.
+/// Warns if the node sends heartbeats more often than its options say. In that case `heartbeat` holds the interval that
+/// the node uses.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
@@ -150,7 +151,7 @@ impl NoteLog {
 /// all other events, without logging.
 fn log_if_verbose(note: &Note) -> bool {
     match note {
-        // [`crate::disk`] logs when a disk becomes full. This event repeats at every write attempt.
+        // `DiskFull` repeats at every write attempt. Operators learn of a full disk from [`crate::conditions`].
         Note::DiskFull { .. }
         | Note::Ignored(_)
         | Note::PreVoteStarted { .. }

@@ -15,7 +15,7 @@ const INTERVAL: Span = Span::secs(2);
 /// The timeline covers five minutes.
 const TIMELINE_POINTS: usize = 150;
 
-/// Returns findings as `ios doctor --json` prints them. It runs on an event loop and must not block.
+/// Returns findings as `ios doctor --json` prints them. The function runs on an event loop and must not block.
 pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
 
 /// The result of one survey.
@@ -46,7 +46,7 @@ pub(crate) struct Loads {
     pub(crate) by_member: Vec<(NodeId, Load)>,
 }
 
-/// The work of one member between its last two surveys.
+/// The load on one member between the starts of the last two surveys that this member has conducted.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) writes: Rate,
@@ -101,7 +101,8 @@ impl Collector {
 
     /// The answer of this member to a survey.
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
-        // The peer already knows the launches of other members, and they are most of a report.
+        // Send only this member's start-up settings (its launch). The peer already knows those of the other members,
+        // and they would make up most of the report.
         report.launches.retain(|node, _| *node == report.status.node);
         postcard::to_allocvec(&Answer { report, load: self.load }).expect("a vector has room")
     }
@@ -109,7 +110,8 @@ impl Collector {
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
         let decode = |part: Part| postcard::from_bytes::<Answer>(&part?).map_err(|_| Silence::OtherVersion);
         let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
-        // A learner is not among the members that it asks.
+        // A survey asks only the members of the configuration. A learner is not one of them, so it adds its own answer
+        // here.
         members.entry(own.status.node).or_insert_with(|| Ok(Answer { report: own.clone(), load: self.load }));
         let loads = members.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?.load)));
         let mut timeline = self.latest.as_ref().map(|latest| latest.timeline.clone()).unwrap_or_default();

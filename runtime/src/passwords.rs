@@ -10,7 +10,8 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// Hashes with a higher cost always fail verification, because each attempt would occupy the worker for seconds.
+/// A hash whose cost exceeds these limits always fails verification, because checking it would occupy the worker for
+/// seconds.
 const BCRYPT_COST_MAX: u32 = 14;
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 

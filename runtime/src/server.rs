@@ -174,7 +174,7 @@ impl Server {
         Self::start_with_doctor(config, service, |_| Vec::new())
     }
 
-    /// Like [`Server::start`], and the overview of the console shows the findings of `doctor`.
+    /// Like [`Server::start`], but the console's overview also shows the findings of `doctor`.
     pub fn start_with_doctor<S: Service + Send + 'static>(
         config: ServerConfig,
         service: S,
@@ -394,7 +394,7 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
 }
 
 /// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive
-/// but not ready, so that an orchestrator does not kill it.
+/// but not ready, so that an orchestrator does not kill the process.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
     let mut clients =

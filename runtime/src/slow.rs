@@ -1,4 +1,5 @@
-//! The slow-request log line: how long requests took, which phase took longest, and what the first of them was.
+//! The slow-request log line: how long some requests took, which phase took longest, and the caller, operation and key
+//! of the first request.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -7,9 +8,9 @@
 //! | `consensus` | from the sync until a quorum had stored the batch: other members' disks, or the network |
 //! | `apply` | executing requests, and all other computation of the node |
 //!
-//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited, because
-//! a slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many were
-//! suppressed.
+//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited, because a
+//! slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many lines
+//! were suppressed before it.
 
 use crate::usage::Sample;
 use iosdb_core::{Index, Note, Span, Time};
@@ -83,7 +84,8 @@ impl SlowLog {
     }
 
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
-    /// arrived meanwhile had to wait. `heaviest` is the most likely cause among the requests that it answered.
+    /// arrived meanwhile had to wait. Of the requests that the node answered in this step, `heaviest` is the most
+    /// likely cause.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold

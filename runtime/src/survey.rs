@@ -1,7 +1,8 @@
 //! The surveys that this member conducts for its clients: a question to every member, and the wait for the answers.
 //!
-//! A browser reaches only one member, and so may a client behind a load balancer. So the question travels over the
-//! links between members. It needs no leader. This file has no clock and no socket.
+//! A browser can reach only one member, and the same may be true of a client behind a load balancer. So that member
+//! passes the question on over the links between members. A survey needs no leader. This file has no clock and no
+//! socket.
 
 use iosdb_core::{Caller, ConnectionId, NodeId, Span, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ const INTERVAL: Span = Span::millis(50);
 /// The maximum number of queued requests: in total, and per tenant.
 const WAITING_MAX: usize = 64;
 const WAITING_OF_TENANT_MAX: usize = 16;
-/// The cost of a survey in the fair queue. Large enough that each tenant gets one per round.
+/// The cost of a survey in the fair queue. Large enough that each tenant gets one survey per round.
 const COST_BYTES: usize = 4 << 10;
 
 /// The answer of a member, or why there is none.
@@ -27,7 +28,7 @@ const NO_ANSWER: Part = Err(Silence::Timeout);
 pub enum Silence {
     NoLink,
     Timeout,
-    /// Its version does not support surveys, or answers in another format.
+    /// The member runs a version that does not support surveys, or that answers in another format.
     OtherVersion,
     StaleRights,
 }
@@ -65,12 +66,13 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// `last_number` must differ between runs. Otherwise a late answer could reach a client with other rights.
+    /// Surveys are numbered upward from `last_number`, which must differ between runs of the process. Otherwise a late
+    /// answer to a survey of an earlier run could match a new survey, and reach a client with other rights.
     pub(crate) fn new(last_number: u64) -> Self {
         Self { waiting: FairQueue::default(), next_start: Time::ZERO, running: BTreeMap::new(), last_number }
     }
 
-    /// Queues a request. Returns false if too many wait.
+    /// Queues a request. Returns false if too many requests are waiting.
     pub(crate) fn push(&mut self, request: SurveyRequest) -> bool {
         let tenant = request.caller.borrowed().tenant();
         let has_room = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_OF_TENANT_MAX;

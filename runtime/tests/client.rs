@@ -73,7 +73,8 @@ fn count() -> Bytes {
     encode(&[Operation::count(Keys::ALL)]).unwrap()
 }
 
-/// From the outcome of a [`count`] request: the number of keys, and the number of revisions that writes had created.
+/// Extracts two numbers from the outcome of a [`count`] request: the number of keys, and the number of revisions that
+/// writes had created.
 fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };

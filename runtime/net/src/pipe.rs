@@ -261,7 +261,7 @@ impl Pipe {
         result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
     }
 
-    /// Moves the output of TLS to the send queue. Only then can it be part of a batched write.
+    /// Moves the output of TLS to the send queue. A batched write takes only bytes that are in this queue.
     pub fn queue_encrypted(&mut self) {
         if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
             self.queued_bytes += output.len();
@@ -376,7 +376,7 @@ impl Pipe {
             return;
         }
         // If we advanced `coalesced` in place, it would under-report its capacity, and the check above might keep a
-        // buffer larger than `RETAINED_MAX`. Therefore it moves to the queue, where it is freed once sent.
+        // buffer larger than `RETAINED_MAX`. Therefore the buffer moves to the queue, where it is freed once sent.
         self.enqueue_coalesced();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {

@@ -87,7 +87,7 @@ impl<M: Framed> Stream<M> {
     }
 
     /// Passes each received message to `consume`. Reads only as many bytes as one connection may in one loop iteration.
-    /// `batched` is what an io_uring batch has read.
+    /// `batched` is the data that an io_uring batch has read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,

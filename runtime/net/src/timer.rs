@@ -23,8 +23,8 @@ pub struct Timer {
 
 impl Timer {
     /// The timeout to pass to a poll that should end at `deadline`. `now` is a fresh reading of
-    /// [`crate::clock::Clock`]. Returns `None` if there is no deadline, or if this timer will end the poll, which it
-    /// may do before `deadline`.
+    /// [`crate::clock::Clock`]. Returns `None` if there is no deadline, or if this timer will end the poll. The timer
+    /// may fire before `deadline`.
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
         let remaining = until(now, deadline);

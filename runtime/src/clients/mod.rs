@@ -186,7 +186,8 @@ impl Clients {
         }
     }
 
-    /// When the next loop iteration is due even without an event, unless [`Clients::needs_diagnostics`].
+    /// When the next loop iteration is due even without an event. Pending diagnostics are not included: check
+    /// [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
@@ -218,7 +219,7 @@ impl Clients {
         self.router.publish(&self.gateway, self.certificates.reload_failures());
     }
 
-    /// Advances the HTTP and gRPC requests. Here and below, whatever the node must process is appended to `inputs`.
+    /// Advances the HTTP and gRPC requests. This method and the following ones append inputs for the node to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         if let Some(diagnostics) = status.diagnostics {
             self.publish_metrics();

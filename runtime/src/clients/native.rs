@@ -8,7 +8,8 @@ use iosdb_core::{
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};
 use std::collections::VecDeque;
 
-/// Maximum number of handshakes queued behind a connection's login. Each session on the connection sends one.
+/// Maximum number of handshakes (`Members` requests) queued behind a connection's login. Each session on the connection
+/// sends one.
 const HANDSHAKES_MAX: usize = 4096;
 /// Maximum number of sessions that are listed for a connection. Most have one.
 const LISTED_SESSIONS_MAX: usize = 8;
@@ -103,7 +104,7 @@ impl Native {
         }
     }
 
-    /// Passes the requests that were deferred during the login to the node.
+    /// Gives the node the requests that were deferred during the login.
     pub(super) fn finish_login(&mut self, connection: ConnectionId, inputs: &mut VecDeque<Input>) {
         let requests = self.handshakes.take().into_iter().flatten().map(|tag| ClientRequest::new(tag, Body::Members));
         inputs.extend(requests.map(|request| Input::Client { connection, request }));

@@ -111,7 +111,8 @@ impl Clients {
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
-    /// Makes a surplus connection an ordinary one, if there is room or it may replace another. Returns whether it did.
+    /// Makes a surplus connection an ordinary one, if there is room or it may replace another connection. Returns
+    /// whether it was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
         if let Some((other, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
             self.close(now, other, why, inputs);

@@ -49,8 +49,7 @@ impl Clients {
         mark_unsent(&mut self.unsent, to, connection);
     }
 
-    /// Sends as much as the sockets accept. Appends to `inputs` what the node must learn about backpressure and closed
-    /// connections.
+    /// Sends as much as the sockets accept. Tells the node about backpressure and closed connections through `inputs`.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         for (id, why) in self.gateway.take_closed() {
             let Some(connection) = self.table.get_mut(id) else { continue };

@@ -2,11 +2,11 @@
 //! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
-//! native protocol. Failing that, it replaces one of the IP address with the most connections, if that has more than
-//! twice as many as its own address. Before its TLS handshake, it replaces only an unidentified one in that way. If
-//! none can be replaced, the new connection is *surplus*, and is closed soon.
-//! Until then it may ask for status, health and metrics; its other requests are refused as overloaded. So probes and
-//! operators are answered under any load.
+//! native protocol. Failing that, the new connection replaces a connection from the IP address that has the most, if
+//! that address has more than twice as many as the newcomer's address. Until the newcomer has completed its TLS
+//! handshake, this second rule evicts only unidentified connections. If no connection can be replaced, the new
+//! connection is *surplus*, and is closed soon. Until then it may ask for status, health and metrics; its other
+//! requests are refused as overloaded. So probes and operators are answered under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
 //! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
@@ -19,7 +19,8 @@
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
 //! together hold at most [`ClientLimits::memory`]. If they hold more, the largest HTTP/2 streams of the largest
-//! connection are aborted. That connection is closed instead if its streams account for less than half of its memory.
+//! connection are aborted. If the streams account for less than half of that connection's memory, the connection is
+//! closed instead.
 
 use super::{
     connection::{Accepted, Connection, Protocol},
@@ -82,7 +83,7 @@ pub struct ClientLimits {
     pub idle: Span,
     /// Maximum bytes of a value: etcd's `--max-request-bytes`. The store has its own copy of this limit.
     pub request_bytes: usize,
-    /// Maximum number of compares in a transaction of etcd, and of operations in each branch.
+    /// Maximum number of compares in an etcd transaction, and of operations in each branch.
     pub transaction_operations: usize,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
@@ -253,7 +254,8 @@ impl Table {
         Some((id, "it was idle longest when the connection limit was reached"))
     }
 
-    /// Picks the least active connection of the address with the most, so that one host cannot lock out all others.
+    /// Picks the least recently active connection of the IP address that has the most connections, so that one host
+    /// cannot lock out all others.
     fn pick_from_flood(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
         let own = self.by_address.of(tenant_of(address));
         let (flood, _) = self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (own + 1))?;

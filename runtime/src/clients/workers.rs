@@ -11,8 +11,8 @@
 //! the node was opening.
 //!
 //! *Backpressure.* A worker stops reading while its mailbox is full of inputs. The event loop blocks while a worker has
-//! a large backlog of responses, so that it detects slow clients as early as it would without workers. This cannot
-//! deadlock, because a worker always drains its responses.
+//! a large backlog of responses, so that the member detects slow clients as early as it would without workers. This
+//! cannot deadlock, because a worker always drains its responses.
 
 use super::{Clients, connection::Accepted};
 use crate::{
@@ -177,7 +177,7 @@ impl Workers {
         handle.orders.push(Order::Close(id));
     }
 
-    /// Each worker sends its connections, drops its copy of `sender`, and then wakes the event loop.
+    /// Each worker sends a list of its connections, drops its copy of `sender`, and then wakes the event loop.
     pub(crate) fn list_connections(&mut self, sender: &Sender<Vec<ConnectionStatus>>) {
         self.handles.iter_mut().for_each(|handle| handle.orders.push(Order::ListConnections(sender.clone())));
     }

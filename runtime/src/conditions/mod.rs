@@ -30,7 +30,7 @@ const DISK_FREE_MIN: u64 = 10 << 30;
 /// certificate's lifetime.
 const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 
-/// A state of one member that an operator has to know of.
+/// A problem of one member that needs an operator's attention.
 #[derive(Debug)]
 pub struct Condition {
     pub name: &'static str,

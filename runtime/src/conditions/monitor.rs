@@ -1,4 +1,4 @@
-//! Checks all conditions once a second, logs when they begin and end, and keeps the history that some of them need.
+//! Checks all conditions once a second, logs when they begin and end, and keeps the history that some conditions need.
 
 use super::{ALL, Condition};
 use iosdb_core::{
@@ -45,8 +45,8 @@ impl Monitor {
         self.next_check
     }
 
-    /// Makes a check due at once, which logs this condition without waiting for a second check. Call it when the
-    /// condition has made the member refuse a request.
+    /// Makes a check due at once. That check logs `condition` without waiting for a second check to confirm it. Call
+    /// this when the condition has made the member refuse a request.
     pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {

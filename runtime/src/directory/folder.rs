@@ -1,4 +1,4 @@
-//! An open handle to a data directory. Files are accessed relative to it, not by path.
+//! An open handle to a data directory. Files are accessed relative to the handle, not by path.
 //!
 //! A path can lead to a different directory later: after the directory is deleted and created again, or when another
 //! file system is mounted there. A process that used paths would then write into a foreign directory. The handle always

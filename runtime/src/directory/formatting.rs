@@ -46,8 +46,8 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     steps
 }
 
-/// The steps that create missing subdirectories. They need no sync of their own: no file is created in them until
-/// their names have been synced, either by [`mark`] or when the data directory is opened.
+/// The steps that create missing subdirectories. They need no sync of their own: no file is created in a subdirectory
+/// until the subdirectory's name has been synced, either by [`mark`] or when the data directory is opened.
 pub(super) fn subdirectories(path: &Path) -> [Step; 2] {
     [LOG, SNAPSHOTS].map(|name| Step::CreateDirectory(path.join(name), 0o700))
 }

@@ -1,9 +1,10 @@
 //! The user to whom a data directory belongs.
 //!
-//! Files get owner-only permissions, so a service cannot start with files that root has left in its directory.
-//! Therefore root is not allowed to run a member in the directory of another user. Root may run one-off commands there,
-//! such as a restore, because the owner might be unable to run them, for example if it is a systemd dynamic user. Such
-//! a command transfers the files that it writes to the owner of the directory.
+//! Files get owner-only permissions, so a service that runs as another user cannot open files that root has left in the
+//! data directory. Therefore root is not allowed to run a member in the directory of another user. Root may run one-off
+//! commands there, such as a restore, because the owner might be unable to run them, for example if the owner is a
+//! systemd dynamic user. After such a command, the owner of the directory also owns the files that the command has
+//! written.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
 use rustix::{

@@ -144,8 +144,8 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
             init_and_open(root.path(), &format!("{length} zeros as {name}"));
         }
     }
-    // Formatting never overwrites a damaged identity. Once a node has run, it does not overwrite a truncated one
-    // either.
+    // Formatting never overwrites a damaged identity. Once a node has run, formatting does not overwrite a truncated
+    // one either.
     let root = tempfile::tempdir().unwrap();
     drop(make(root.path()).unwrap());
     fs::write(root.path().join(IDENTITY), [0x5a; 100]).unwrap();

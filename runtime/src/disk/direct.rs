@@ -20,7 +20,7 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 const BLOCK_BYTES: usize = 4096;
 /// Maximum bytes written with one system call.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Number of partial blocks kept: the end of a segment's records and the end of its id slots.
+/// Number of partial blocks kept: one where a segment's records end, and one where its id slots end.
 const PARTIAL_BLOCKS_MAX: usize = 2;
 
 /// A file written in whole blocks.
@@ -51,7 +51,8 @@ impl DirectFile {
         writes.iter().all(|write| end(write) <= self.length)
     }
 
-    /// Drops the kept partial blocks. Call it before a write through the page cache, which may change them.
+    /// Drops the kept partial blocks. Call this before a write through the page cache, because that write may change
+    /// those blocks in the file.
     pub(super) fn evict(&mut self) {
         self.partial_blocks.clear();
     }

@@ -30,13 +30,13 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 /// make later syncs faster, because those syncs need not change the file's extents. But on a disk that exceeds this
 /// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
-/// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing would
-/// write the whole log twice, to save each sync a metadata update of about this size.
+/// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing doubles
+/// the bytes written for the log. In return it saves only one metadata update per sync, which has about this size.
 ///
-/// The id table is zeroed even then. Otherwise the file has two unwritten stretches, and its extents no longer fit into
-/// the inode of ext4. Each sync would write one more block.
+/// The id table is zeroed even then. Otherwise the file has two unwritten ranges, its extents no longer fit into an
+/// inode of ext4, and each sync writes one more block.
 const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
-/// The moving average of the size of group commits covers about this many of them.
+/// The moving average of the group commit size covers about this many group commits.
 const AVERAGED_COMMITS: usize = 64;
 
 /// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
@@ -99,7 +99,8 @@ impl Files {
         })
     }
 
-    /// Performs an operation once. Meant for CLI commands: the error gives the cause of a failure to show the user.
+    /// Performs an operation once. Meant for CLI commands: the error describes the cause of a failure, so that the
+    /// command can show it to the user.
     pub fn try_perform(&self, action: &DiskAction) -> io::Result<()> {
         match self.attempt(action) {
             Ok(DiskResult::Failed(error)) => Err(io::Error::other(error.to_string())),
@@ -112,9 +113,9 @@ impl Files {
     /// succeeds. To the core this looks like a slow disk.
     ///
     /// *Why a retry is safe.* An operation is retried as a whole: all its data is written and synced again. So a
-    /// successful sync covers all of it, including what a failed sync dropped from the page cache. All data that the
-    /// journal relies on was synced before, and a file has only one operation at a time. An I/O error is different: it
-    /// may have damaged existing data, so the operation is never retried.
+    /// successful sync covers all data of the operation, including the pages that a failed sync dropped from the page
+    /// cache. All data that the journal relies on was synced before, and a file has only one operation at a time. An
+    /// I/O error is different: it may have damaged existing data, so the operation is never retried.
     pub(super) fn attempt(&self, action: &DiskAction) -> Result<DiskResult, Storage> {
         if let DiskAction::Read { file, offset, length } = action {
             return Ok(self.read(*file, *offset, *length));
@@ -174,13 +175,14 @@ impl Files {
         }
     }
 
-    /// Counts a failed read. If it should be logged, returns the number of suppressed log lines. Logging is
+    /// Counts a failed read. If the failure should be logged, returns the number of suppressed log lines. Logging is
     /// rate-limited, because peers repeat such reads often.
     fn record_failed_read(&self) -> Option<u64> {
         self.health.state().failed_reads.record(Clock::default().now())
     }
 
-    /// Creates a file. If that fails, for example on a full disk, removes it so that it takes no space.
+    /// Creates a file. If that fails, for example on a full disk, removes the incomplete file so that it takes no
+    /// space.
     fn create(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         self.evict(id);
         self.fill(id, size, head).inspect_err(|_| self.discard(id))?;
@@ -307,7 +309,7 @@ impl Files {
         }
     }
 
-    /// Reads data to send to a peer that lacks it. An error affects only that peer.
+    /// Reads data that a peer lacks. An error affects only that peer.
     fn read(&self, id: FileId, offset: u64, length: u64) -> DiskResult {
         let read = || {
             let mut bytes = Vec::new();

@@ -3,14 +3,14 @@
 //! There are two worker threads. Each performs one operation at a time, and wakes the event loop when the operation is
 //! done. The journal worker performs group commits. The layout worker creates and removes files and writes snapshots.
 //! They are separate because zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements
-//! must not wait for it.
+//! must not wait for the zeroing.
 //!
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
 //! operations stay in order.
 //!
 //! Some errors are transient, such as a read-only file system or a lack of file descriptors. A worker retries such an
-//! operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, transfers
-//! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
+//! operation until it succeeds. To the node this looks like a slow disk: the node acknowledges nothing meanwhile,
+//! transfers leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
 //! The event loop never performs an operation itself, although that would save tens of microseconds. If the disk hung,
 //! the loop could neither transfer leadership, nor serve its clients through other members, nor report the failure.

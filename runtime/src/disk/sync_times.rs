@@ -40,8 +40,8 @@ impl SyncTimes {
         }
     }
 
-    /// Resets the percentile if it is high only because of old group commits. Without this reset, they would
-    /// keep it high for days on an idle member.
+    /// Resets the percentile if it is high only because of old group commits. Without this reset, the percentile would
+    /// stay high for days on an idle member.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.last_slow_at = now;
@@ -50,9 +50,9 @@ impl SyncTimes {
         }
     }
 
-    /// The 99th percentile of the last few thousand group commits, or the second longest if there were only a few.
-    /// It is rounded up to the bound of its bucket, but never above the longest duration. Zero without any group
-    /// commit.
+    /// The 99th percentile of the last few thousand group commits, or the second longest duration if there were only a
+    /// few. The result is rounded up to the bound of its bucket, but never above the longest duration. Zero without any
+    /// group commit.
     pub fn p99(&self) -> Span {
         let recent = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent).sum();

@@ -17,8 +17,8 @@
 //! the modification time of the directory; that call blocks while the file system is frozen. Every fifth check also
 //! syncs the directory; that call waits for the device.
 //!
-//! The thread checks once a second. It can hang if the file system hangs, so no other thread waits for it, not even at
-//! shutdown.
+//! The thread checks once a second. A check blocks while the file system hangs, so no other thread waits for this
+//! thread, not even at shutdown.
 
 use super::{STALL_TIMEOUT, health::DiskHealth};
 use crate::directory::{Directory, Folder};

@@ -28,7 +28,7 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// Takes the lists that have arrived, and returns whether those are all.
+    /// Collects the connection lists that workers have sent. Returns whether every worker that was asked has answered.
     fn collect_lists(&mut self) -> bool {
         loop {
             match self.lists.try_recv() {
@@ -60,7 +60,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Lets the node check the rights of a client. If the node admits the request, its response is held back.
+    /// Lets the node check the rights of a client. If the node admits the request, the node's response is dropped and
+    /// the survey is queued. The client gets its answer when the survey ends.
     #[cold]
     fn admit_survey(&mut self, now: Time, survey: SurveyRequest) {
         let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);
@@ -77,7 +78,8 @@ impl<S: Service> EventLoop<S> {
         !self.questions.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
     }
 
-    /// Starts, answers and finishes the due surveys. Messages and responses join the outputs of the node.
+    /// Starts, answers and finishes the due surveys. The resulting messages and responses are appended to the node's
+    /// outputs.
     pub(super) fn advance_surveys(&mut self, now: Time) {
         if self.overview.is_due(now) {
             self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());
@@ -88,7 +90,8 @@ impl<S: Service> EventLoop<S> {
             for member in members {
                 match self.node.level_of(member) {
                     None if member != me => self.surveys.record(number, member, Err(Silence::NoLink)),
-                    // An older program would close the link.
+                    // A member with an older program does not know survey messages, and would close the link on
+                    // receiving one.
                     Some(..INSIGHT_LEVEL) => self.surveys.record(number, member, Err(Silence::OtherVersion)),
                     _ => self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() }),
                 }

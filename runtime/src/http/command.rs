@@ -92,8 +92,8 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
             ReplyFormat::Written => keys::written(*revision, reply),
         },
         Outcome::NotDone { why: why @ WhyNotDone::Refused(Refusal::Denied(Denial::NoUser | Denial::Credentials)) } => {
-            // Challenge with `Bearer`: with `Basic`, a browser would cache the password and send it on any page's
-            // behalf.
+            // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
+            // the requests of every web page.
             Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
         }
         Outcome::NotDone { why } => {

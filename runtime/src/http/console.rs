@@ -1,8 +1,10 @@
-//! Serves the files of the web console, from `runtime/console`. They hold no data, so they need no login.
+//! Serves the files of the web console, from `runtime/console`. The files contain no data of the cluster, so fetching
+//! them needs no login.
 
 use super::response::Response;
 
-/// Scripts, styles and requests come from this member only, no string becomes markup, and no page frames the console.
+/// The content security policy. The console loads scripts and styles only from this member, and sends requests only to
+/// this member. Scripts cannot turn strings into markup, and no other page may embed the console in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
@@ -21,7 +23,7 @@ const FILES: &[(&str, &str)] = files! {
 /// The response for `/ui`, or for a path below it.
 pub(super) fn file(path: &str) -> Response {
     let name = match path.strip_prefix("/ui/") {
-        // All addresses are relative, so that a proxy may serve the member below a path of its own.
+        // All URLs are relative, so that the console also works behind a proxy that adds a path prefix.
         None => return Response::text(308, "the console is at /ui/").with_header("Location", "ui/"),
         Some("") => "index.html",
         Some(name) => name,

@@ -112,7 +112,7 @@ impl Router {
         }
     }
 
-    /// The node has stopped: answers all requests that wait for it.
+    /// Call this when the node has stopped. Answers all requests that still wait for the node.
     pub(crate) fn stop(&mut self, gateway: &mut Gateway) {
         for id in std::mem::take(&mut self.pending_commands).into_keys() {
             gateway.respond_to(id, Response::text(504, "outcome unknown: this member is stopping").into_http());

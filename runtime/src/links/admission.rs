@@ -3,11 +3,11 @@
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
 //! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
-//! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. The new members
-//!   may need the log of a removed one, and a removed member stops only if it learns of its removal.
-//! - The host in this member's own file, while this member catches up as a learner, or completes the change during
-//!   which it has started. It may know the other members only from its file then. Afterwards the file may still list a
-//!   removed member.
+//! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. A removed member
+//!   keeps its links for two reasons: the new members may need its log, and it stops only if it learns of its removal.
+//! - The host in this member's configuration file, but only in two cases: this member is a learner that is catching up,
+//!   or it started during a membership change that is not complete yet. In these cases the file may be its only source
+//!   for the other members' hosts. Afterwards the file is ignored, because it may still list a removed member.
 //! - A host that an operator has admitted for that id.
 
 use iosdb_core::{NodeId, Span, Time};
@@ -22,12 +22,13 @@ pub(super) struct Admission {
     in_file: BTreeMap<NodeId, String>,
     /// The addresses of the members in this epoch.
     members: BTreeMap<NodeId, String>,
-    /// The addresses that recent changes have removed.
+    /// The addresses that recent membership changes have removed.
     former: BTreeSet<(NodeId, String)>,
     /// When `former` is cleared. `None` until the change is complete.
     farewell_ends: Option<Time>,
     is_changing: bool,
-    /// Whether this member has seen a complete configuration since its start. From then on, `former` misses no member.
+    /// Whether this member, since its start, has been caught up at a time when no membership change was in progress.
+    /// From then on it sees every change, so `former` gets every removed address.
     has_settled: bool,
     pub(super) is_catching_up: bool,
 }
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_counts_while_a_learner_catches_up_and_during_the_change_at_the_start() {
+    fn file_hosts_are_admitted_only_while_catching_up_or_in_a_change_pending_at_startup() {
         let mut admission = voter();
         admission.set_changing(Time(1), true);
         assert!(admits(&admission, 2, "c"));

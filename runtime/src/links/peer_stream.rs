@@ -22,7 +22,7 @@ pub(super) enum LinkEvent {
 
 pub(super) struct PeerStream {
     pub(super) pipe: Pipe,
-    /// The bytes that the last [`PeerStream::read`] has read.
+    /// How many bytes the last [`PeerStream::read`] has read.
     pub(super) last_read_bytes: usize,
     reader: LinkReader,
     /// The queued frames, each as a list of chunks.

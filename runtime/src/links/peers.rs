@@ -54,7 +54,7 @@ use std::{
 /// Maximum number of accepted connections without a Hello. When another arrives, the oldest such connection of the
 /// busiest host is closed. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
-/// Maximum number of links to non-members. Any sender can claim to be a learner.
+/// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
 const HELLO_TIMEOUT: Span = Span::secs(5);
@@ -67,7 +67,8 @@ const CONNECT_TIMEOUT: Span = Span::secs(2);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
-/// Number of TLS failures that are logged before rate limiting begins. Allows for several failing peers.
+/// Number of TLS failures that are logged before rate limiting begins. Several are logged, because they might come from
+/// different peers.
 const REFUSAL_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
@@ -84,7 +85,7 @@ pub(crate) struct Peers {
     ready: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
-    /// A lower bound on all deadlines. It is recomputed once it has passed.
+    /// A lower bound on all deadlines. The bound is recomputed once that time has passed.
     next_deadline: Time,
     /// For each peer, the number of the connection that carries its messages.
     links: BTreeMap<NodeId, u64>,
@@ -193,8 +194,8 @@ impl Peers {
         let mut old_dials = std::mem::take(&mut self.dials);
         self.reachability.retain(other_members);
         for peer in other_members.union(other_configured_peers).iter() {
-            // Skip a configured address that now belongs to another member: connecting to it would replace the
-            // working link to that member.
+            // Skip a configured address that now belongs to another member: connecting to that address would replace
+            // the working link to that member.
             let configured =
                 self.configured_addresses.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
             let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
@@ -531,7 +532,7 @@ impl Peers {
         }
     }
 
-    /// Brings a link up if this member has dialed it, and its TLS handshake is complete.
+    /// Brings a link up if this member has dialed the connection and the TLS handshake is complete.
     fn finish_handshake(&mut self, now: Time, number: u64, inputs: &mut VecDeque<Input>) -> Result<(), String> {
         if let Some(Socket { state: LinkState::Dialing { peer, .. }, stream, .. }) = self.sockets.get_mut(number)
             && stream.pipe.tls().is_some_and(|tls| !tls.is_handshaking())
@@ -548,7 +549,8 @@ impl Peers {
         self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
     }
 
-    /// Reads from one connection, up to the byte limit for one loop iteration. The error says why to close it.
+    /// Reads from one connection, up to the byte limit for one loop iteration. An error is the reason to close the
+    /// connection.
     fn read(
         &mut self,
         now: Time,

@@ -59,7 +59,8 @@ impl Traffic {
         })
     }
 
-    /// Starts to time a heartbeat, for each peer that has acknowledged the last timed one of this view.
+    /// Starts to time a heartbeat for each peer in `to`, unless an earlier heartbeat of this view to that peer is still
+    /// being timed.
     pub(crate) fn heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
         for peer in to.iter() {
             let timed = &mut self.of(peer).timed_heartbeat;

@@ -114,8 +114,9 @@ pub(crate) fn seconds(span: Span) -> f64 {
     span.0 as f64 / 1e9
 }
 
-/// A histogram with the buckets of the node's latencies, and two shorter ones. A quantile never exceeds the last bound,
-/// so that bound must be above the threshold of every alert.
+/// A histogram with the buckets of the node's latencies, and two shorter ones. Prometheus never reports a quantile
+/// above the last bucket's bound. So that bound must exceed the threshold of every alert, or the alert could never
+/// fire.
 pub(crate) fn duration_histogram() -> Histogram {
     let latencies = iosdb_core::Histogram::default();
     let bounds = [Span::micros(25), Span::micros(50)].into_iter().chain(latencies.buckets().map(|(bound, _)| bound));

@@ -123,7 +123,8 @@ impl Diagnostics {
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
-        // Alerts divide by the quota, so 0 would make them fire.
+        // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make them
+        // fire.
         let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);
         let help = "The quota `max_state_bytes`; `+Inf` if there is none";
         registry.add("etcd_server_quota_backend_bytes", help, ConstGauge::new(quota));

@@ -9,7 +9,8 @@ use iosdb_store::{Keys, Watch};
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The maximum number of connections, and of watches, in a member's answer. It must fit into the header of a frame.
+/// The maximum number of connections, and of watches, in a member's answer. The answer must fit into the header of a
+/// frame.
 const ROWS_MAX: usize = 500;
 
 pub(crate) fn part<'w>(
@@ -20,7 +21,8 @@ pub(crate) fn part<'w>(
     connections.retain(|connection| viewer.sees(connection.caller.borrowed()));
     let mut watches: Vec<_> = watches.filter(|watch| viewer.sees(watch.caller.borrowed())).collect();
     let (connection_count, watch_count) = (connections.len() as u64, watches.len() as u64);
-    // In the node, etcd watches belong to the gateway's connections. So they are matched to clients by address.
+    // For the node, an etcd watch belongs to an internal connection of the gateway, not to the client's connection. So
+    // watches are matched to clients by the caller's address.
     let mut watches_by_address = BTreeMap::new();
     for run in watches.chunk_by(|one, other| one.caller == other.caller) {
         *watches_by_address.entry(run[0].caller.borrowed().address()).or_insert(0) += run.len() as u64;

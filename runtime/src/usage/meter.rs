@@ -1,8 +1,9 @@
-//! Counts the requests that reach the node, by client and by prefix. All protocols and threads pass this point.
+//! Counts the requests that reach the node, by client and by prefix. The requests of all protocols and all threads pass
+//! through here.
 //!
-//! Each request adds to the requests, writes and received bytes of its client. All other numbers need the request to be
-//! *followed*: decoded, and remembered until its response. That would be too slow for all requests of a busy client, so
-//! a random sample of them stands for the rest.
+//! Three counts of a client include every request: requests, writes and received bytes. The other counts need a request
+//! to be *followed*: decoded, and remembered until its response. Following every request of a busy client would be too
+//! slow, so those counts are estimated from a random sample.
 
 use super::{shortened, sketch::Sketch};
 use hashbrown::HashTable;
@@ -16,18 +17,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The totals cover the current window and the one before it.
 const WINDOW: Span = Span::secs(5);
-/// This many requests of a client in one window are all followed. Of further ones, one in [`SAMPLE_WEIGHT`] is.
+/// In each window, a client's requests are all followed up to this number. After that, one request in [`SAMPLE_WEIGHT`]
+/// is followed.
 const UNSAMPLED_MAX: u64 = 1000;
 const SAMPLE_WEIGHT: u64 = 64;
-/// After this many requests of all clients in one window, a lower limit applies. Otherwise a load from many clients
-/// would never be sampled.
+/// Once all clients together have sent this many requests in one window, [`BUSY_UNSAMPLED_MAX`] replaces
+/// [`UNSAMPLED_MAX`]. Otherwise many clients could each stay below the limit, and all their requests would be followed.
 const BUSY_REQUESTS: u64 = 20_000;
 const BUSY_UNSAMPLED_MAX: u64 = 16;
-/// A key counts for its prefixes down to this level.
+/// A request is counted under at most this many prefixes of its key, shortest first. Each prefix ends with a slash.
 const LEVELS_MAX: usize = 3;
 /// The maximum number of requests that are followed at a time.
 const FOLLOWED_MAX: usize = 16_384;
-/// A request gets no response if its client disconnects. It is forgotten after this time.
+/// A request gets no response if its client disconnects. Such a request is forgotten after this time.
 const FOLLOW_TIMEOUT: Span = Span::secs(15);
 
 /// The recorded details of a request.
@@ -35,7 +37,7 @@ const FOLLOW_TIMEOUT: Span = Span::secs(15);
 pub(crate) struct Sample {
     pub(crate) caller: Caller,
     pub(crate) operation: &'static str,
-    /// Its first key, shortened.
+    /// The request's first key, shortened.
     pub(super) key: Option<Box<[u8]>>,
     is_range: bool,
 }
@@ -52,7 +54,7 @@ pub(super) struct Counts {
     pub(super) latency_max_us: u64,
 }
 
-/// The counts of the last `span`. A client comes with a recent request.
+/// The counts of the last `span`. Each client is represented by one of its recent requests.
 pub(crate) struct Totals {
     pub(super) span: Span,
     pub(super) clients: Vec<(Arc<Sample>, Counts)>,
@@ -67,7 +69,7 @@ struct Window {
 }
 
 struct Followed {
-    /// A hash of the connection and of the request's key.
+    /// A hash of the connection and of the [`RequestKey`].
     id: u64,
     client: u64,
     sample: Arc<Sample>,
@@ -85,7 +87,7 @@ pub(crate) struct Meter {
     /// The current window, and the previous one.
     windows: [Window; 2],
     followed: HashTable<Followed>,
-    /// See [`Meter::take_heaviest`]. It comes with the length of its reply.
+    /// The request that [`Meter::take_heaviest`] will return, and the length of its reply.
     heaviest: Option<(Arc<Sample>, usize)>,
 }
 
@@ -95,7 +97,7 @@ impl Meter {
         Self { seed, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
     }
 
-    /// Sets the time at which the next requests have arrived.
+    /// Sets the arrival time of the requests that are counted next, and starts a new window if one is due.
     #[inline]
     pub(crate) fn advance(&mut self, now: Time) {
         self.now = now;
@@ -112,7 +114,8 @@ impl Meter {
         let (is_write, bytes) = match &request.body {
             Body::Write { payload, .. } => (true, payload.len()),
             Body::Read { payload, .. } | Body::Watch { payload, .. } => (false, payload.len()),
-            // These belong to a connection or to an earlier request. `ios top` does not count its own surveys either.
+            // These messages are not counted, because they only set up a connection or refer to an earlier request.
+            // `ios top` does not count its own surveys either.
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } | Body::Suggest => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Admin(_) => (false, 0),
@@ -138,7 +141,8 @@ impl Meter {
             let (_, counts) = prefixes.add(hash, request.weight, || (prefix.into(), Counts::default()));
             counts.add_requests(request.weight, is_write, bytes);
         }
-        // A short-lived client ends with a request about its session, which says nothing about its work.
+        // Only a request with a payload becomes the client's recent request. The last request of a short-lived client
+        // is about its session, and would say nothing about the client's work.
         if let Some((recent, _)) = clients.get_mut(request.client).filter(|_| bytes > 0) {
             *recent = request.sample.clone();
         }
@@ -210,8 +214,8 @@ impl Meter {
         }
     }
 
-    /// The probably slowest request that was answered since the last call. Range requests rank first, and then the
-    /// longest reply wins.
+    /// Of the followed requests that were answered since the last call, the one that probably took longest. Range
+    /// requests rank first, and then the longest reply wins.
     pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
         self.heaviest.take().map(|(sample, _)| sample)
     }
@@ -272,7 +276,7 @@ impl Counts {
 }
 
 impl Sample {
-    /// `name` stands in for a missing summary.
+    /// `name` is used as the name of the operation if there is no summary.
     fn new(caller: &Caller, summary: Option<Summary<'_>>, name: &'static str) -> Self {
         let Summary { operation, keys } = summary.unwrap_or(Summary { operation: name, keys: None });
         let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
@@ -281,7 +285,8 @@ impl Sample {
 
     fn of(ClientRequest { caller, body, .. }: &ClientRequest) -> Self {
         match body {
-            // The member checks a password or a token for a client whose user is not known yet.
+            // The member is itself the caller when it checks a password or a token for a client whose user is not known
+            // yet.
             _ if caller.borrowed().principal() == Principal::Member => Self::new(caller, None, "login"),
             Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload),
             Body::Watch { payload, .. } => Self::new(caller, Summary::of_watch(payload), "watch"),
@@ -299,7 +304,8 @@ impl Sample {
         self.key.as_ref().map(|key| key.escape_ascii().to_string())
     }
 
-    /// The prefixes for which the request counts. A key without any counts for the empty one.
+    /// The prefixes under which the request is counted. If its key has no such prefix, the request is counted under the
+    /// empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
             let mut levels = levels(key, 0).take(LEVELS_MAX);

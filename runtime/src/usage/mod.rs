@@ -1,7 +1,8 @@
 //! Who uses this member: the data of `ios top` and `ios clients`. No code here has a clock or a socket.
 //!
-//! Each member makes its *part* of a [survey](crate::survey), and the member that was asked *merges* the parts. Parts
-//! and results are the messages of `usage.proto`, so members of different versions can read each other's.
+//! Each member computes its answer to a [survey](crate::survey), called its *part*. The member that the client has
+//! asked *merges* the parts. Parts and results are the messages of `usage.proto`, so members of different versions can
+//! read each other's parts.
 
 pub(crate) mod connections;
 mod meter;
@@ -67,7 +68,8 @@ fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> 
     items.sort_by_key(rank);
 }
 
-/// Passes each answer to `merge` with the name of its member, and returns the other members.
+/// Decodes each answer and passes it to `merge`, with the name of its member. Returns the members that gave no usable
+/// answer.
 fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
     let mut missing = Vec::new();
     for (member, part) in parts {

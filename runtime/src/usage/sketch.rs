@@ -2,8 +2,8 @@
 //!
 //! The hash of an item selects a bucket, and each bucket runs the Space-Saving algorithm: a new item replaces the
 //! lightest one, and inherits its weight. So an item with more than an eighth of the weight of its bucket is always
-//! present. With evenly spread hashes, that is about a thousandth of the stream. Values are not inherited, so no item
-//! is blamed for the traffic of another.
+//! present. With evenly spread hashes, that threshold is about a thousandth of the stream. A new item does not inherit
+//! the value of the item that it replaces, so no item is blamed for the traffic of another.
 
 const BUCKETS: usize = 128;
 const BUCKET_SIZE: usize = 8;

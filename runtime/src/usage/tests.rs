@@ -1,4 +1,4 @@
-//! From requests and responses to the rows of `ios top`.
+//! Tests of how requests and responses become the rows of `ios top`.
 
 use super::*;
 use bytes::Bytes;
@@ -13,7 +13,8 @@ fn at(ms: u64) -> Time {
     Time::ZERO + Span::millis(ms)
 }
 
-/// A request from a connection of its own. After 2 ms it gets 10 bytes, unless it is refused.
+/// Counts a request on the connection that `port` identifies, and its response at 2 ms: 10 bytes, or `refusal` if that
+/// is set.
 fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, refusal: Option<Refusal>) {
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
@@ -26,7 +27,7 @@ fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>,
     meter.count_response(at(2), connection, &response, |_| None);
 }
 
-/// The result if each of `members` has this meter.
+/// The merged result of a cluster of `members` members, each of which reports the counts of `meter`.
 fn top_of(meter: &mut Meter, now: Time, members: u8) -> TopResponse {
     let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true));
     TopResponse::decode(&top::merge((0..members).map(|id| (NodeId(id), Ok(part.clone()))).collect())[..]).unwrap()

@@ -42,7 +42,7 @@ pub(crate) fn merge(parts: Parts) -> Vec<u8> {
             add(prefixes.entry(prefix).or_default(), traffic.unwrap_or_default());
         }
     });
-    // A prefix says nothing new if a longer one has all of its requests.
+    // Drop a prefix if a single longer prefix accounts for all its requests: the shorter one adds no information.
     for (prefix, traffic) in prefixes.clone() {
         for parent in levels(&prefix, 0).filter(|parent| parent.len() < prefix.len()) {
             if prefixes.get(parent).is_some_and(|parent| parent.requests <= traffic.requests) {
@@ -66,7 +66,8 @@ fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
 
 fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     let caller = recent.caller.borrowed();
-    // A shortened key may stand for any key with that prefix.
+    // A shortened key is only a prefix of the real key, so the viewer needs the right to read all keys with that
+    // prefix.
     let is_readable =
         |key: &&[u8]| if key.len() < KEY_BYTES_MAX { viewer.reads(Keys::One(key)) } else { viewer.reads_prefix(key) };
     TopClient {
@@ -81,7 +82,7 @@ fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
 }
 
 fn rates(counts: &Counts, span: Span) -> Traffic {
-    // Right after the start, a single request would look like a flood.
+    // Divide by at least one second. Otherwise a single request right after the member's start would look like a flood.
     let span_ms = (span.0 / 1_000_000).max(1000);
     let per_minute = |count: u64| count.saturating_mul(60_000) / span_ms;
     Traffic {
@@ -95,7 +96,7 @@ fn rates(counts: &Counts, span: Span) -> Traffic {
     }
 }
 
-/// Saturates, because the numbers come from peers.
+/// Adds `other` to `sum`. The arithmetic saturates, because the numbers come from peers and might be arbitrarily large.
 fn add(sum: &mut Traffic, other: Traffic) {
     let latency_sum = |traffic: &Traffic| traffic.mean_latency_us.saturating_mul(traffic.requests);
     let requests = sum.requests.saturating_add(other.requests);

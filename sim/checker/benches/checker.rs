@@ -1,9 +1,9 @@
 //! Benchmark of the checker: `cargo bench --workspace --bench checker [-- DIR] [--against TSV]`.
 //!
-//! It reads the histories in a directory, or generates a few. For each, it prints two median times. The first is the
-//! time to search for an order of the operations. The second also includes the proof: the order is replayed, or a small
-//! contradiction is confirmed. Two more measurements follow: the replay of a million operations in the order of their
-//! execution, and a check of 5,000 operations by 40 clients, where 1% of the outcomes are unknown.
+//! The benchmark reads the histories in a directory, or generates a few. For each history, it prints two median times.
+//! The first is the time to search for an order of the operations. The second also includes the proof: the order is
+//! replayed, or a small contradiction is confirmed. Two more measurements follow: the replay of a million operations in
+//! the order of their execution, and a check of 5,000 operations by 40 clients, where 1% of the outcomes are unknown.
 //!
 //! `--against` names a TSV file with the results of another checker. Its columns are the file name without extension,
 //! the number of operations, and one or more times in microseconds. The smallest time of each line is used.

@@ -47,7 +47,8 @@ const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -
 /// The option to append to [`HOW_TO_ISSUE`] for a server certificate.
 const SERVER_NAME_OPTION: &str = " -addext subjectAltName=IP:ADDRESS";
 
-/// The stages of a rolling migration to TLS. All members must reach one stage before any moves on to the next.
+/// The stages of a rolling migration to TLS. All members must reach a stage before the first member moves on to the
+/// next stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum TlsMode {
     /// The port serves connections with and without TLS.
@@ -106,7 +107,7 @@ struct LoadedFiles {
     dialer: Option<Arc<ClientConfig>>,
     /// The ids and hosts in [`PeerRules::admitted`].
     admitted: Vec<(NodeId, String)>,
-    /// Checks the certificate of the other side, if it needs one.
+    /// Checks the certificate of the other side. `None` if the other side need not present one.
     verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.
     chain: Vec<Certificate>,

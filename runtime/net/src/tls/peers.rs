@@ -56,8 +56,8 @@ fn parse_admission(line: &str) -> Option<(NodeId, String)> {
 }
 
 impl TlsSettings {
-    /// Fails if a CA in [`TlsSettings::unrelated_ca`] and a `trusted` CA are the same, or one has issued the other. A
-    /// client certificate could then be used as a member certificate, or vice versa.
+    /// Fails if a CA in [`TlsSettings::unrelated_ca`] and a `trusted` CA are the same, or one has issued the other.
+    /// With such related CAs, a client certificate could be used as a member certificate, or vice versa.
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
         if are_related(trusted, &certificates(path, &contents[path])?) {

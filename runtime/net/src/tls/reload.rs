@@ -41,11 +41,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct TlsStatus {
     /// The earliest expiry in the certificate chain in use, as a Unix time.
     pub expires: u64,
-    /// When the certificate that expires first became valid, as a Unix time.
+    /// The start of the validity period of the certificate that expires first, as a Unix time.
     pub valid_from: u64,
     /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
-    /// How many times the files were read and rejected. It keeps growing until the files are corrected.
+    /// How many times the files were read and rejected. The count keeps growing until the files are corrected.
     pub reload_failures: u64,
     /// The extended key usage of the certificate in use includes server authentication.
     pub is_for_servers: bool,
@@ -312,8 +312,8 @@ impl LoadedFiles {
         std::iter::successors(self.chain.first(), issuer).take(self.chain.len()).collect()
     }
 
-    /// For the peer port: checks this member's certificate with its own verifier, and returns why peers would reject
-    /// it.
+    /// For the peer port: checks this member's certificate as if it came from a peer, and returns why peers would
+    /// reject the certificate.
     fn refusal_by_peers(&self, unix_seconds: u64) -> Option<String> {
         let verifier = self.verifier.as_ref().filter(|_| self.dialer.is_some())?;
         let chain: Vec<CertificateDer<'_>> = self.chain.iter().map(|certificate| certificate.der[..].into()).collect();

@@ -28,9 +28,10 @@ pub struct Session {
     unsent: Vec<u8>,
     /// Bytes of plaintext that are encrypted, and wait inside `connection`.
     encrypted_bytes: usize,
-    /// The other side has sent something, so it is not just a probe of whether the port is open.
+    /// The other side has sent something, so the connection is not just a probe of whether the port is open.
     has_received_data: bool,
-    /// The handshake failure was already reported. Data may still arrive and fail again, which must not be reported.
+    /// The handshake failure was already reported. More data may arrive and cause another failure, which must not be
+    /// reported.
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
@@ -123,7 +124,7 @@ impl Session {
         certificate_and_host.is_some_and(|(certificate, host)| Certificate::covers(certificate, &host))
     }
 
-    /// Why the handshake has failed. Call it when the connection ends; it returns a failure only once.
+    /// Why the handshake has failed. Call this when the connection ends. A failure is returned only once.
     pub fn take_handshake_failure(&mut self) -> Option<String> {
         let has_failed = self.has_received_data
             && self.connection.is_handshaking()

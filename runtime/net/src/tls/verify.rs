@@ -42,7 +42,7 @@ pub(super) struct ServerVerifier {
     pub trusted: Vec<Certificate>,
 }
 
-/// Why a certificate is refused, in words. `Debug` prints the bare text, as `rustls` formats errors with `Debug`.
+/// Why a certificate is refused, in words. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {

@@ -192,7 +192,8 @@ impl Fixture {
         panic!("the condition never became true; inputs: {:?}", self.inputs);
     }
 
-    /// Makes a connection identified by sending a native request on it. Returns the connection's id.
+    /// Sends a native request on a connection, so that the connection counts as identified. Returns the connection's
+    /// id.
     fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
         self.turn_until(|fixture| !fixture.inputs.is_empty());

@@ -64,7 +64,7 @@ fn the_operating_system_closes_connections_that_acknowledge_nothing() {
     assert!(matches!(&end, Some(PipeError::Io(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
 }
 
-/// The links of one member, without a node. `inputs` collects what they would pass to a node if there were one.
+/// The links of one member, without a node. `inputs` collects the inputs that a node would get.
 struct PeerSide {
     id: NodeId,
     poll: Poll,

@@ -1,11 +1,12 @@
-//! Corrects a history for changes that were made by clients it does not record, such as clients that use locks.
+//! Corrects a history for the changes of unrecorded clients, such as clients that use locks.
 
 use super::{Answer, Metadata, Outcome};
 
 /// The changes that a history leaves out. They still affect revisions and key counts, which must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeftOut {
-    /// The revisions of these changes in ascending order, each with the number of left-out keys that exist after it.
+    /// The revisions of these changes in ascending order, each with the number of left-out keys that exist at that
+    /// revision.
     revisions: Vec<(u64, u64)>,
 }
 

@@ -60,7 +60,8 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
         Reply::Refused(error) => vec![Answer::Error(error.to_string())],
-        // A retry gets a brief reply if the original was too long to cache. It has no answers to check.
+        // A retry gets a brief reply if the original reply was too long to cache. A brief reply has no answers to
+        // check.
         Reply::Brief(_) => return Ok(Outcome::Unknown),
     };
     Ok(Outcome::Done { revision: Some(revision), answers })

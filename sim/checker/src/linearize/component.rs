@@ -65,7 +65,7 @@ pub struct Op {
     pub writes: bool,
     /// Writes of the same class differ only in their times. [`NONE`] if `writes` is false.
     pub class: u32,
-    /// The key of a blind write: an operation that only writes one key and observes nothing. Otherwise [`NONE`].
+    /// The key, if the operation is a blind write: it only writes one key and observes nothing. Otherwise [`NONE`].
     pub blind_write_key: u32,
     /// The key, if the operation only writes one key and completely replaces its value. Otherwise [`NONE`].
     pub overwritten_key: u32,
@@ -165,7 +165,8 @@ impl<'h> Keys<'h> {
         number
     }
 
-    /// Joins the keys of an operation and returns one of them. For a mere count, returns the history's first key.
+    /// Joins the keys of an operation and returns one of them. If the operation only counts keys, returns the history's
+    /// first key.
     fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
         if let Outcome::Done { answers, .. } = &operation.outcome
             && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
@@ -354,7 +355,8 @@ impl<'h> Compiler<'_, 'h> {
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.verbs.push(CompiledVerb::Key(0, Action::Impossible));
         } else {
-            // The outcome is unknown and there is only one verb, so the search may leave out this verb by itself.
+            // The outcome is unknown and there is only one verb, so the search can leave out this verb by leaving out
+            // the whole operation.
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
                 let compiled_verb = self.compiled_verb(

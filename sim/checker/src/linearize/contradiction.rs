@@ -1,7 +1,7 @@
 //! Reduces a history that is not linearizable to a few operations that contradict each other.
 //!
-//! Every step *weakens* some operations, which only removes constraints. If such an operation changed nothing, it is
-//! left out. If it changed something, it gets an unknown outcome, so it might have taken effect at any time after its
+//! Every step *weakens* some operations, which only removes constraints. A weakened operation that changed nothing is
+//! left out. One that changed something gets an unknown outcome, so it might have taken effect at any time after its
 //! beginning. If the weaker history is not linearizable, neither is the original. A write with an unknown outcome is
 //! left out too if it makes no difference to the remaining operations ([`super::unseen`]). The remaining contradiction
 //! therefore holds for the whole history, whatever the other operations do. The naive layer, which shares no code with

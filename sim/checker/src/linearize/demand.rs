@@ -11,7 +11,7 @@ const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
-    /// For each value: the operations that must observe it and have a known outcome.
+    /// For each value: the operations with a known outcome that must observe the value.
     pub required_readers: Vec<u32>,
     /// For each value: all operations that must observe it to have an effect.
     pub all_readers: Vec<u32>,
@@ -114,7 +114,7 @@ impl Demand {
         }
     }
 
-    /// Whether a write of this value is a wildcard: see [`REACHABLE_VALUES_MAX`]. A deletion always is one.
+    /// Whether a write of this value is a wildcard: see [`REACHABLE_VALUES_MAX`]. A deletion is always a wildcard.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
         let (_, from, to) = values.reachable_range(value);
         to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)

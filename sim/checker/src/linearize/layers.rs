@@ -1,6 +1,6 @@
-//! Compares every layer with the naive one on small random histories without revisions, for every data model.
-//! It uses linearizable histories and corrupted copies of them. It runs 20,000 histories, or the number in the
-//! environment variable `IOS_HISTORIES`.
+//! Compares every layer with the naive one on small random histories without revisions, for every data model. The test
+//! uses linearizable histories and corrupted copies of them. It runs 20,000 histories, or the number in the environment
+//! variable `IOS_HISTORIES`.
 
 use super::{
     blackbox::{self, Method, OrderError},

@@ -15,10 +15,10 @@
 //! For the zones and search layers, a history is divided into independent components with as few keys as possible.
 //! Each component is checked separately ([`blackbox`]).
 //!
-//! No layer is trusted when it accepts a history: [`certify`] replays the layer's order against the model, the
-//! outcomes and real time. A rejection lists a few operations that contradict each other; if it comes from the zones or
-//! search layer, the list is shrunk, and the naive layer then confirms the contradiction. The verdict is *unknown* if
-//! every applicable layer has used up its budget.
+//! No layer is trusted when it accepts a history: [`certify`] replays the layer's order against the model, the outcomes
+//! and real time. A rejection lists a few operations that contradict each other; if the rejection comes from the zones
+//! or search layer, the list is shrunk, and the naive layer then confirms the contradiction. The verdict is *unknown*
+//! if every applicable layer has used up its budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
@@ -164,7 +164,8 @@ pub fn decide(history: &History) -> Verdict {
             let layer = if searched { Layer::Search } else { Layer::Zones };
             match certify(history, &order) {
                 Ok(()) => Verdict::Ok { layer, order },
-                // The zones and search layers ignore revisions, so their order might be wrong if the history has any.
+                // The zones and search layers ignore revisions, so their order might be wrong if the history contains
+                // revisions.
                 Err(_) if has_revisions(history) => Verdict::Unknown { why: undecided },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
@@ -185,7 +186,7 @@ fn has_revisions(history: &History) -> bool {
 }
 
 /// Checks a history with the help of `executed`, the operation numbers in the order of their execution by the cluster.
-/// If that order does not replay, the history is checked without it, because another order may still be valid.
+/// If that order does not replay, the history is checked without the hint, because another order may still be valid.
 pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
     // Fast path: if every operation was executed through the log, `executed` is already a complete order.
     if executed.len() == history.operations().len() && certify(history, executed).is_ok() {

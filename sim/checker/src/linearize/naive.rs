@@ -1,8 +1,8 @@
 //! Exhaustive search after Wing and Gong (1993): tries every operation that may come next, and remembers dead ends.
 //!
 //! It needs nothing but the history, and is the reference for the other layers. Visited states are stored as
-//! (operations in effect, state of the store). If several orders lead to the same state, the search continues from it
-//! only once (Lowe 2017).
+//! (operations in effect, state of the store). If several orders lead to the same state, the search continues from that
+//! state only once (Lowe 2017).
 
 use super::{Illegal, Layer, Replay, model::Store};
 use crate::history::{History, Outcome};

@@ -1,8 +1,8 @@
 //! Orders operations by revision: every answer contains the revision at which the operation took effect.
 //!
 //! A request that changed something has its own revision. Operations that changed nothing saw the state at their
-//! revision; they commute, so between two changes they are ordered by when they began. What remains are *gaps*:
-//! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. That
+//! revision; they commute, so between two changes they are ordered by when they began. The remaining revisions are
+//! *gaps*: no answer claims to have created them. Each gap must be filled by a write with an unknown outcome. That
 //! write is the gap's *filler*. If an answer shows that a key was last written at a gap's revision, the filler must
 //! write that key, and must write the observed value if one is known. The remaining possibilities are searched depth
 //! first, with a budget.
@@ -34,7 +34,7 @@ pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     Search::new(history, steps).run()
 }
 
-/// What stands at one position in the order.
+/// The entry at one position in the order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The number of an operation that is *done*.
@@ -280,7 +280,8 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // For a gap without evidence, the operations that a gap with evidence might need are tried last.
+    // An operation that fits the evidence for some gap might be needed there. So gaps without evidence try such
+    // operations last.
     let mut fits_evidence = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
         ids.iter().for_each(|id| fits_evidence[*id] = true);

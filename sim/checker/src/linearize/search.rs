@@ -7,16 +7,17 @@
 //! following rules reduce the number of choices; each is justified where it is applied:
 //!
 //! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
-//! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If its key is overwritten
-//!   while it is pending, it might have taken effect just before, unobserved. The overwrite *absorbs* it. The blind
-//!   write is marked as *silent*, and whether it took effect at that moment is decided only when it ends.
+//! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If another write overwrites
+//!   the key while the blind write is pending, the blind write might have taken effect just before, unobserved. The
+//!   overwrite *absorbs* the blind write, which is then marked as *silent*. Only at the end of a silent write does the
+//!   search decide whether that write took effect at the marked moment.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
 //! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has the same
 //!   known-outcome operations in effect, has used fewer unknown-outcome operations, and has more operations that may
 //!   end silently.
-//! - *Producers.* A value must not be replaced while some operation still has to observe it and no operation can write
-//!   it again. A value that nobody needs is not written early. If the ending operation waits for a value, a pending
-//!   operation must write it.
+//! - *Producers.* A value must not be replaced if some operation still has to observe that value and no operation can
+//!   write it again. A value that nobody needs is not written early. If the ending operation waits for a value, a
+//!   pending operation must write it.
 
 use super::{
     component::{Action, CompiledVerb, Component, NONE, Op},
@@ -393,9 +394,9 @@ impl<'c, 'h> Search<'c, 'h> {
         false
     }
 
-    /// The priority of a candidate; lower values are tried first. The best candidate is the only remaining producer of
-    /// a value whose observers have all begun, because they can then all take effect at once. Otherwise the earliest
-    /// deadline decides: the candidate's own, or that of an observer of its value.
+    /// The priority of a candidate; lower values are tried first. A candidate comes first if it is the only remaining
+    /// producer of a value and all observers of that value have begun. Those observers can then all take effect at
+    /// once. Otherwise the earliest deadline decides: the candidate's own, or that of an observer of its value.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
         if self.component.values.has_appends() {
@@ -443,7 +444,7 @@ impl<'c, 'h> Search<'c, 'h> {
         Some(next)
     }
 
-    /// Ends a silent operation, by deciding that it took effect when it was marked.
+    /// Ends a silent operation, by deciding that it took effect at the moment when it was marked as silent.
     fn end_silently(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
         self.undo_log.push(UndoEntry::SilentEnd(op as u32));
@@ -571,7 +572,8 @@ fn events(component: &Component<'_>) -> Vec<u32> {
     events
 }
 
-/// Assigns each operation a slot that no other has while the operation is pending. Also returns the number of slots.
+/// Assigns each operation a slot. Operations that are pending at the same time get different slots. Also returns the
+/// number of slots.
 fn slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
     let mut slot = vec![0; component.ops.len()];
     let (mut free, mut count) = (Vec::new(), 0);

@@ -488,8 +488,8 @@ fn model_matches_real_store() {
     assert_eq!(model, Store::default(), "all changes can be reverted");
 }
 
-/// A stale read may return any state that existed before, but none that never existed or only came later. Every layer
-/// must agree.
+/// A stale read may return any state that existed before the read ended. It must not return a later state, or a state
+/// that never existed. Every layer must agree.
 #[test]
 fn a_stale_read_sees_only_states_that_once_existed() {
     let put = |value: &str| vec![Verb::Put { key: "k".into(), value: value.into() }];

@@ -3,19 +3,19 @@
 //! An *unknown write* is a write with an unknown outcome. Among the orders that explain a history, consider one with
 //! the fewest unknown writes. Each of these writes is then *used*: before the key is written again, some operation
 //! observes the written value, or observes that the key differs from some other value. Therefore a write can be left
-//! out in three cases: nobody uses its value; it begins after every possible user has ended; or all uses can be covered
-//! by equal writes that began no later than it. The last case holds because each use needs only one write, and a write
-//! that began earlier can replace a later one.
+//! out in three cases: no operation uses its value; the write begins after every possible user has ended; or equal
+//! writes that began no later can cover all uses. The last case holds because each use needs only one write, and a
+//! write that began earlier can replace a later one.
 //!
-//! This covers keys that are read, written and swapped, with one verb in each operation. For keys with appends, it
-//! leaves out each append whose bytes occur in no observed value, and each put whose value is not a prefix of any
-//! observed value. Writes to other keys are kept, unless nobody observes those keys at all.
+//! This argument applies to keys that are read, written and swapped, with one verb in each operation. For keys with
+//! appends, the module leaves out each append whose bytes occur in no observed value, and each put whose value is not a
+//! prefix of any observed value. Writes to other keys are kept, unless nobody observes those keys at all.
 
 use super::contradiction::Inclusion;
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Values longer than this many bytes are not searched for the bytes of appends.
+/// An observed value longer than this many bytes is not searched. It is assumed to contain the bytes of every append.
 const SEARCHED_BYTES_MAX: usize = 1 << 12;
 
 /// What an operation observes and writes on one key.
@@ -130,8 +130,8 @@ impl<'h> KeyAccesses<'h> {
         self.accesses.len() < old_len
     }
 
-    /// For each value: the last event at which it could be used, either directly or by a swap with an unknown outcome
-    /// that turns it into another used value.
+    /// For each value: the last event at which the value could be used. The use may be indirect: a swap with an unknown
+    /// outcome may turn the value into another value that is used.
     fn last_uses(&self, last_mismatch_deadline: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut last_uses: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {

@@ -2,7 +2,8 @@
 //!
 //! The observable values of a key are known beforehand: the results of reads, and the expected values of
 //! compare-and-swap. Any other value is *junk*, unless appends can turn it into an observable one. With appends, a
-//! value is represented by a range in the sorted list of observed values: all those that have it as a prefix.
+//! value is represented by a range in the sorted list of observed values: the range holds all observed values that
+//! start with this value.
 
 use super::space::mix;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Stores visited search states in a hash table and recognises states that an earlier one dominates.
+//! Stores visited search states in a hash table and recognises a state that is dominated by a visited one.
 
 use super::space::mix;
 

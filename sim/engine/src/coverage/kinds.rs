@@ -48,7 +48,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // Only the drivers of real members exchange `Survey`.
+    // `Survey` is not a goal: only the real runtime sends it, and the simulator does not run that code.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
@@ -107,12 +107,14 @@ kinds! {
         Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Stream Done Auth Changes
         LeasePage UndoPlan
     };
-    // A member refuses a malformed request before it is proposed.
+    // `Malformed` is not a goal: a member refuses a malformed request before proposing it, so the store never executes
+    // one.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
         TimeTooOld
     } never { Malformed OverQuota TooManyLeases };
-    // The recipes whose claims were held. `Report::Leader` stands for the remaining recipe, the observer.
+    // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
+    // `Report::Leader` covers it instead.
     ClaimKind { Lock Election Semaphore Lease Contender };
     RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };
     Report { Waiting Held Unconfirmed Retrying Proclaimed NotProclaimed Leader Ended };
@@ -120,13 +122,14 @@ kinds! {
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };
-    // The `never` variant is too rare to require: a member learns of a commit from its own journal.
+    // `Journal` means that a member learns of a commit from its own journal. That case is too rare to require.
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
-    // A leader stops because of divergent state only if no majority can agree with its state.
+    // `Divergence` and `State` are not goals: a leader stops because of divergent state only if no majority can agree
+    // with its state.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };

@@ -1,5 +1,5 @@
-//! The limits of numeric settings. The code that handles an extreme value is tested only by runs that use that value,
-//! so a campaign must cover every limit.
+//! The limits (boundary values) of numeric settings. The code that handles an extreme value is tested only by runs that
+//! use that value, so a campaign must cover every limit.
 
 use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 

@@ -1,4 +1,4 @@
-//! Limits of the core, client, store and gateway that the generator lowers, so that small simulated workloads reach
+//! The generator lowers these limits of the core, client, store and gateway, so that small simulated workloads reach
 //! them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
 
 use std::ops::RangeInclusive;
@@ -45,7 +45,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("promise_entries", 1..=8, Cost::RoundTrips),
     limit("promise_bytes", 1..=256, Cost::RoundTrips),
     limit("omitted_bytes", 1..=256, Cost::RoundTrips),
-    // The value is added to the widest window, because a candidate must be able to recover all uncommitted entries.
+    // The limit is the drawn value plus the widest window, because a candidate must be able to recover all uncommitted
+    // entries.
     limit("log_gap_entries", 1..=8, Cost::RoundTrips),
     limit("snapshot_reads", 1..=1, Cost::RoundTrips),
     limit("log_memory_bytes", 1..=2048, Cost::RoundTrips),
@@ -68,7 +69,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Refusals),
     limit("client_in_flight", 1..=4, Cost::Refusals),
     limit("client_operations", 2..=8, Cost::Refusals),
-    // The limit becomes the number of clients, so there is no room for a restarted client's second session.
+    // The generator turns this value into a limit equal to the number of clients, so there is no room for a restarted
+    // client's second session.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
     // The lowest values of these limits leave room for an operation on one key.
@@ -93,7 +95,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
 ];
 
-/// The key of a gateway's limit is this prefix and the name of the field.
+/// The key of a gateway's limit consists of this prefix, followed by the name of the field.
 pub const GATEWAY_PREFIX: &str = "gateway_";
 
 /// The position of a limit in [`LOWERED`].

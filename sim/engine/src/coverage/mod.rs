@@ -208,8 +208,8 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// Excludes the methods after `Authenticate` in the gateway's table: the simulated administrator is a native client,
-/// and never calls them.
+/// The number of etcd methods that are goals: those in the gateway's table up to and including `Authenticate`. The
+/// later methods are never called, because the simulated administrator is a native client.
 const CALLED_METHODS: usize = {
     let mut position = 0;
     while !matches!(METHODS[position].as_bytes(), b"/etcdserverpb.Auth/Authenticate") {

@@ -16,8 +16,8 @@ pub struct Label {
     pub view: Option<View>,
 }
 
-/// The label of a member's trace event. Events that other elements of the diagram already show get the lowest
-/// importance.
+/// The label of a member's trace event. An event gets the lowest importance if another element of the diagram already
+/// shows it.
 pub fn note_label(note: &Note) -> Label {
     let (what, rank, view, index) = match note {
         Note::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),

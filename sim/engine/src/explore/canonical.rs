@@ -3,7 +3,8 @@
 //! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search must treat them as
 //! one state, or it would never end. The node's fields are private, but its `Debug` output shows them. That text is
 //! reduced as follows:
-//! - fields in [`IGNORED_FIELDS`] are left out, as is most of the journal, whose content the search tracks separately;
+//! - fields in [`IGNORED_FIELDS`] are left out, as is most of the journal, because the search tracks the journal's
+//!   content separately;
 //! - a time is replaced by its relation to the node's clock: past, present or future. That is enough, because time
 //!   passes only in steps that are longer than every timeout;
 //! - a journal position is replaced by its distance from the durable position;
@@ -37,8 +38,8 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
-/// The field that counts heartbeats. The field matters only if clients read, because answers to heartbeats are not
-/// explored otherwise.
+/// The field that counts heartbeats. The field matters only if clients read. Without reads, the search does not explore
+/// answers to heartbeats.
 const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.

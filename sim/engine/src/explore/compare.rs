@@ -36,9 +36,9 @@ pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Env
     Ok(())
 }
 
-/// Checks that messages pruned for having no effect also have no effect in any later state of their receiver. `pruned`
-/// holds, in ascending order, the deliveries that had no effect: each key names a member state and a message. Returns a
-/// message that does have an effect later, if there is one.
+/// The search prunes a message whose delivery has no effect. This function checks that such a message also has no
+/// effect in every later state of its receiver. `pruned` holds, in ascending order, the deliveries that had no effect:
+/// each key names a member state and a message. Returns a message that does have an effect later, if there is one.
 pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Option<u32> {
     let successors = tables.successors();
     let mut worklist: Vec<(u32, u32)> =

@@ -1,6 +1,7 @@
 //! The disk of an explored member: the operations that have taken effect, in order.
 //!
-//! A disk is copied with every step and read only after a crash, so it stores the operations instead of the files.
+//! A disk is copied with every step and read only after a crash, so it stores a shared list of operations, which is
+//! cheap to copy, instead of the files.
 
 use iosdb_core::{
     Digest, DiskAction, Index, RamDisk, View,
@@ -27,7 +28,7 @@ struct CompletedOperation {
 pub struct Summary {
     promised: Option<View>,
     /// For each index, the last acceptance that was stored while the index was not yet known to be committed. A restart
-    /// ignores acceptances that were stored after that.
+    /// ignores acceptances that were stored once the index was known to be committed.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,
     commit_index: Index,

@@ -123,7 +123,8 @@ pub struct ExploredMember {
     disk: Disk,
     /// Disk operations in progress, in the order in which they were started.
     pending: VecDeque<(OpId, DiskAction)>,
-    /// What the member has ever accepted, committed, executed and promised. This is not a record of the journal.
+    /// Everything that the member has ever accepted, committed, executed and promised. Despite the name, this is not a
+    /// journal record.
     pub record: Record,
     /// Whether the member is the leader, according to its own trace events.
     pub is_leader: bool,
@@ -145,7 +146,7 @@ pub struct ExploredMember {
 }
 
 impl ExploredMember {
-    /// Opens a member from its disk, and connects it to all others. It sends `Hello` when its disk is ready.
+    /// Opens a member from its disk, and connects it to all others. The member sends `Hello` when its disk is ready.
     pub fn open(
         config: &NodeConfig,
         program: &Program,
@@ -384,7 +385,7 @@ impl ExploredMember {
         }
     }
 
-    /// Records the promise that a sent message implies. Other members rely on it from now on.
+    /// Records the promise that a sent message implies. Other members rely on that promise from now on.
     fn record_promise(&mut self, message: &PeerMessage) {
         let view = match message {
             PeerMessage::Promise(promise) => promise.view,
