@@ -123,8 +123,8 @@ fn grpc_calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     const END_STREAM: u8 = 1;
     let mut bytes = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
     for ((path, message), stream) in calls.iter().zip((1..).step_by(2)) {
-        // HPACK's static table has `:method POST` and `:scheme http`. For `:path` and `:authority` it has the names,
-        // and the values follow as literals.
+        // HPACK's static table has `:method POST` and `:scheme http`. For `:path` and `:authority` the table has only
+        // the names, so the values follow as literals.
         let headers = [&[0x83, 0x86, 0x04, path.len() as u8][..], path.as_bytes(), b"\x41\x01h"].concat();
         bytes.extend(frame(HEADERS, END_HEADERS, stream, &headers));
         let message = message();

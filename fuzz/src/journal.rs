@@ -141,8 +141,8 @@ const SETTLE_ROUNDS_MAX: usize = 1000;
 const NODE: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
-/// give a reason. After opening it must become leader and execute the recovered entries, except if the log has a gap of
-/// millions of indexes, which a leader must fill first.
+/// give a reason. After opening it must become leader and execute the recovered entries, unless the log has a gap of
+/// millions of indexes. A leader would have to fill that gap first.
 fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {

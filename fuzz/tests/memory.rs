@@ -1,5 +1,5 @@
-//! Tests of memory usage: a receiver's allocations are bounded by the bytes actually received, whatever length
-//! fields claim. Healthy links and members allocate almost nothing.
+//! Tests of memory usage: a receiver's allocations are bounded by the bytes actually received, no matter what the
+//! length fields claim. Healthy links and members allocate almost nothing.
 //!
 //! This file has a single test, because the counting allocator covers all threads of the process.
 

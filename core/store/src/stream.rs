@@ -25,11 +25,11 @@ pub enum BackupRequest {
     /// Makes the store keep its stream from now on. The reply is an empty [`Page`] at the end of the stream.
     Follow,
     /// Reads the [`Page`] that begins at the [`Point`] with this position and time. Fails with
-    /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached the position by that time. Then
-    /// the point belongs to changes that the cluster has lost.
+    /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached `position` by `time`. Such a
+    /// point belongs to changes that the cluster has lost.
     Read { position: u64, time: UnixTime },
-    /// Says that the state of `time` is stored; a time in the future means now. Members warn once it is older than
-    /// `warn_after`, unless that is zero.
+    /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn once that
+    /// backup is older than `warn_after`. A `warn_after` of zero disables the warning.
     Report { time: UnixTime, warn_after: Span },
 }
 
@@ -59,7 +59,7 @@ pub struct Point {
     pub position: u64,
     /// No earlier change is newer, and no later change is older.
     pub time: UnixTime,
-    /// The last revision that is complete. A point may lie between two changes of the next one.
+    /// The last revision that is complete. A point may lie between two changes of the next revision.
     pub revision: Revision,
 }
 
@@ -73,7 +73,7 @@ impl Codec<'_> for Point {
     }
 }
 
-/// Consecutive changes. A follower stores them without decoding them.
+/// Consecutive changes. The archive's follower stores them without decoding them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Page<'a> {
     /// The position of the first change.
@@ -206,8 +206,8 @@ pub(crate) struct RecordWriter {
 }
 
 impl RecordWriter {
-    /// Begins a record, and returns the number of its author. The caller appends the author, if that had no number
-    /// yet, and then the change.
+    /// Begins a record, and returns the number of its author. `author` is `None` if the author has no number in this
+    /// page yet. In that case the caller appends the author. Then the caller appends the change.
     #[inline]
     pub fn begin(&mut self, revision: Revision, time: UnixTime, author: Option<u64>) -> u64 {
         let number = author.unwrap_or(self.authors);

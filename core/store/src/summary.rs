@@ -6,12 +6,12 @@ use crate::{Keys, List, Operation, Range, Watch, request::DEPTH_MAX};
 pub struct Summary<'a> {
     /// The name of the first operation.
     pub operation: &'static str,
-    /// The first keys that it names.
+    /// The first key or range that the operation names.
     pub keys: Option<Keys<'a>>,
 }
 
 impl<'a> Summary<'a> {
-    /// `None` if the request is malformed. The time does not grow with the length of the request.
+    /// `None` if the request is malformed. The running time does not grow with the length of the request.
     pub fn of_request(request: &'a [u8]) -> Option<Self> {
         let is_flag = |it: &_| matches!(it, Operation::AllowRewrites | Operation::AllowLarge);
         let operation = List::new(request).into_iter().flatten().take(3).find(|it| !is_flag(it))?;

@@ -20,8 +20,9 @@
 //! relation   = | != | < | >
 //! ```
 //! A condition on a prefix must hold for every key that begins with it. A missing key has no value, and its other
-//! fields are 0. All conditions are evaluated before anything is written. `if` extends to `end`, or without one to the
-//! end of the line. Its branches may contain nested transactions, and `else` belongs to the nearest `if`.
+//! fields are 0. All conditions are evaluated before anything is written. A transaction extends to its `end`, or to the
+//! end of the line if it has no `end`. Its branches may contain nested transactions, and `else` belongs to the nearest
+//! `if`.
 //!
 //! # Words
 //! Words are separated by spaces. A word that starts with a quote ends with the next quote of the same kind, and may

@@ -85,7 +85,7 @@ fn every_member_applies_a_write_with_its_caller() {
     cluster.finish_turn(FOLLOWER);
     cluster.run_for(Span::secs(1));
     cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
-    // The writes of one user leave the queue together.
+    // The writes of one user leave the fair queue together, so Ada's three writes come first.
     let expected = [0, 1, 4, 2, 3].map(|index| callers[index].to_string());
     for when in ["first", "replayed from the journal"] {
         cluster.run_for(Span::secs(3));

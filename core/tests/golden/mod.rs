@@ -1,9 +1,9 @@
 //! Golden tests of the protocol: one script for each behaviour.
 //!
 //! A script (`*.txt` in this directory) starts with a sentence that states what must happen, followed by commands.
-//! Below each command, indented, are *its effects* on the nodes: trace events, messages, replies and disk operations in
-//! their text form. The test compares these lines with the actual ones. `UPDATE_EXPECT=1 cargo test -p iosdb-core
-//! --test nodes` rewrites them; read every changed line before you commit it.
+//! Below each command, indented, are *the command's effects* on the nodes: trace events, messages, replies and disk
+//! operations in their text form. The test compares these lines with the actual ones.
+//! `UPDATE_EXPECT=1 cargo test -p iosdb-core --test nodes` rewrites them; read every changed line before you commit it.
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks still
 //! apply under `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`ledger`] verifies in every script

@@ -44,7 +44,7 @@ fn write(cluster: &mut Cluster, caller: &Caller, requests: &[Bytes]) -> Result<S
     Ok(session)
 }
 
-/// Writes the part that is in the snapshot.
+/// Writes the users, roles, token and lease that the directory's snapshot holds.
 pub fn add(cluster: &mut Cluster) {
     let requests = [
         AuthRequest::AddUser { name: "root", password: None },
@@ -63,7 +63,7 @@ pub fn add(cluster: &mut Cluster) {
     assert_eq!(write(cluster, &ada(), &[grant]), Ok(ADAS_SESSION));
 }
 
-/// Writes the part that is only in the log.
+/// Grants one more permission after the snapshot, so that only the log holds it.
 pub fn change(cluster: &mut Cluster) {
     let request = AuthRequest::GrantPermission { role: "r", key: b"d", end: b"", allow: Allow::Read };
     write(cluster, &caller("root"), &[request.to_bytes()]).unwrap();

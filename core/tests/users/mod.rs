@@ -232,7 +232,7 @@ fn the_hash_of_the_state_needs_the_right_to_monitor() {
 }
 
 #[test]
-fn a_new_leader_denies_no_user_that_it_has_yet_to_learn_of() {
+fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() {
     let (mut world, new) = (World::new(), NodeId(1));
     world.manage(N0, AuthRequest::AddUser { name: "bob", password: None });
     let (cluster, bob) = (&mut world.cluster, Caller::ANONYMOUS.with_user("bob").unwrap());

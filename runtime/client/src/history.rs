@@ -15,7 +15,7 @@ pub struct PastChange {
     pub change: Change,
     /// The value before the change. `None` if there was none, or if it is compacted.
     pub previous: Option<Value>,
-    /// By the leader's clock. `None` for a change from before the cluster's upgrade to level 4.
+    /// The time of the change, by the leader's clock. `None` for a change from before the cluster's upgrade to level 4.
     pub time: Option<SystemTime>,
     pub author: Author,
 }

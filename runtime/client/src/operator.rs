@@ -17,7 +17,7 @@ use std::{collections::VecDeque, fmt, io, time::Duration};
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for reading the roster from one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
-/// The interval at which a change is repeated until it takes effect.
+/// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
 
 /// The reason why a configuration change has failed.
@@ -219,7 +219,8 @@ impl Operator {
                 let is_due = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
                 match roster.progress_of(change) {
                     ChangeProgress::Pending if is_due && epoch < change.epoch && is_from_leader(&roster) => {
-                        // A refusal says nothing about the first attempt. Only the roster shows the outcome.
+                        // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the
+                        // outcome.
                         _ = self.propose(&roster, change, force);
                         proposed_at = self.clock.now();
                     }

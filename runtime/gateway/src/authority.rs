@@ -2,8 +2,8 @@
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
 //! `:authority` of a request. That is not a valid authority. Servers in Go accept it, but `h2` refuses the request. So
-//! an invalid authority is replaced by a constant before `h2` sees it. A valid one is kept, because the rules for
-//! [browsers](crate::browsers) need it.
+//! an invalid authority is replaced by a constant before `h2` sees it. A valid authority is kept, because the checks
+//! for [browsers](crate::browsers) read it.
 //!
 //! ```text
 //! frame  length u24  type u8  flags u8  stream u32  payload

@@ -3,8 +3,9 @@
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
-//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each one that is present must indicate the same
-//!   origin. A write needs at least one, because an `<img>` on a no-referrer page can send a GET with none of them.
+//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each of these headers that is present must show that
+//!   the page has this member's origin. A write needs at least one of them, because an `<img>` on a no-referrer page
+//!   can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
 //!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be either a name from
 //!   the configuration or an IP address, which no page can rebind.
@@ -60,8 +61,8 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
     // So `Sec-Fetch-Mode` alone indicates a non-browser client.
     let has_fetch_mode = headers.contains_key("sec-fetch-mode");
-    // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD. So
-    // with any other method, `*` without `Origin` indicates a non-browser client.
+    // A script in a page can set the language to `*`, but the browser adds `Origin` to each of the script's requests
+    // except GET and HEAD. So with every other method, `*` without `Origin` indicates a non-browser client.
     let has_wildcard_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)

@@ -1,7 +1,8 @@
 //! Automatic compaction: retains history for a configured time, within this member's memory budget.
 //!
-//! A compaction is an ordinary write. So a member's own budget never changes the result of a request or the state hash,
-//! and all members compact at the same point of the log. Any member may propose one, so the smallest budget decides.
+//! A compaction is an ordinary write, so all members compact at the same point of the log. Thus members with different
+//! budgets still have the same results and the same state hash. Every member may propose a compaction, so the smallest
+//! budget decides.
 
 use crate::status::MemberStatus;
 use iosdb_core::{Revision, Span, Time};
@@ -19,8 +20,8 @@ pub struct Retention {
     pub time: Span,
     /// A history of up to this many bytes is never compacted because of its age.
     pub small_bytes: u64,
-    /// Memory budget for state and history together, in bytes. The history may use whatever the state does not, but at
-    /// least 1/16 of the budget.
+    /// Memory budget for state and history together, in bytes. The history may use the part of the budget that the
+    /// state leaves free, and always at least 1/16 of the budget.
     pub store_bytes: u64,
 }
 

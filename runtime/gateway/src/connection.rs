@@ -33,7 +33,8 @@ pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
-    /// The caller of the last request with a token or a password. It is only shown, and gives no rights.
+    /// The caller of the last request with a token or a password. It appears only in lists of connections, and gives no
+    /// rights.
     pub last_login: Option<Caller>,
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.

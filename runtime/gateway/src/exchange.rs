@@ -21,10 +21,10 @@ use serde_json::json;
 use std::collections::VecDeque;
 
 /// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
-/// so that a client that calls this address by mistake can be told the right one.
+/// so that a client that calls this address by mistake can be told the right address.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 
-/// A body with more [elements](json::count_elements) is decoded only after its caller is checked.
+/// A body with more than this many [elements](json::count_elements) is decoded only after its caller is checked.
 const SIMPLE_ELEMENTS_MAX: usize = 64;
 
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
@@ -46,7 +46,8 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
-    /// Parts of the body. Each has the protobuf length of the streamed message that it carries, or 0 if it has none.
+    /// Parts of the body. Each comes with the protobuf length of the streamed reply data that it carries, or with 0 if
+    /// it carries none.
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,
@@ -188,7 +189,8 @@ impl Exchange {
     }
 }
 
-/// The method and the messages of a request to the JSON gateway. A complex body is left to its call.
+/// The method and the messages of a request to the JSON gateway. The messages are `None` if the body has more than
+/// [`SIMPLE_ELEMENTS_MAX`] elements: the call then decodes the body itself.
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,

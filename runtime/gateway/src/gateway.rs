@@ -190,7 +190,7 @@ impl Gateway {
         self.connections.entry(connection).and_modify(|open| open.last_login = Some(caller));
     }
 
-    /// Who has used a connection last, for lists of connections.
+    /// The caller to show in lists of connections: the last one that sent credentials, or else the connection's own.
     pub fn last_caller(&self, connection: ConnectionId) -> Option<&Caller> {
         self.connections.get(&connection).map(|open| open.last_login.as_ref().unwrap_or(&open.caller))
     }
@@ -294,7 +294,7 @@ impl Gateway {
         &self.call_counts
     }
 
-    /// Takes the names of the fields of [`Limits`] at which work was split, deferred or refused.
+    /// Takes the names of the [`Limits`] that have caused work to be split, deferred or refused.
     pub fn take_reached_limits(&mut self) -> BTreeSet<&'static str> {
         self.reached_limits.take()
     }
@@ -326,7 +326,7 @@ impl Gateway {
             return None;
         }
         streams.sort_unstable_by_key(|(number, held)| (*held, *number));
-        // The call's write may have been executed, so use a status code that leaves the outcome open.
+        // The call's write may have been executed, so use a status code that clients treat as an unknown outcome.
         let what = "the memory for clients is used up, and this call holds the most";
         let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
         let (protocol, mut events, mut freed) = (self.protocol_mut(connection)?, Vec::new(), 0);
@@ -414,7 +414,7 @@ impl Gateway {
     }
 
     /// Starts a login for a native connection, which the driver serves itself. The password is verified once the member
-    /// has started. `client` is the current caller, and whether the connection may carry a password.
+    /// has started. `client` holds the connection's current caller, and whether the connection may carry a password.
     pub fn log_in(&mut self, connection: ConnectionId, client: (Caller, bool), credentials: Credentials) {
         self.identify(Unidentified::Login(connection), client, async move |call| call.log_in(&credentials).await);
     }

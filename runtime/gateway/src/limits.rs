@@ -7,7 +7,8 @@ use crate::{
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
-/// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
+/// A request of up to this many bytes needs less memory than the state of its call, and is never refused for lack of
+/// memory.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// Limits for all clients together, and for each of their streams. Calls and sessions have a
@@ -23,8 +24,8 @@ pub struct Limits {
     pub transaction_operations_max: usize,
     /// Maximum bytes of one message from a client.
     pub message_bytes_max: usize,
-    /// While all calls together hold more bytes than this, large requests are refused, except from tenants that have
-    /// few. Long ranges in progress hold at most as much, and a reserve.
+    /// While all calls together hold more bytes than this, large requests are refused, except from tenants that hold
+    /// little memory. The same number, plus a reserve, separately limits the memory of all long ranges in progress.
     pub request_memory_max: usize,
     /// A stream pauses while its client has more than this many bytes of unread replies. The same limit applies
     /// separately to a stream's queued watch events.
@@ -75,7 +76,7 @@ impl Default for Limits {
 /// The limits that a gateway has reached. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReachedLimits {
-    /// The names of the fields of [`Limits`] at which work was split, deferred or refused.
+    /// The names of the [`Limits`] that have caused work to be split, deferred or refused.
     fields: Rc<RefCell<BTreeSet<&'static str>>>,
     refusals: Rc<RefCell<Refusals>>,
 }

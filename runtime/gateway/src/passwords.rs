@@ -1,10 +1,11 @@
 //! Queues password hashing, which is too slow to run on the gateway's thread.
 //!
 //! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
-//! address. An address pauses after a wrong password.
+//! address. After a wrong password, the jobs of that address pause.
 //!
-//! A password that was verified recently needs no job. It still waits for its turn if its address has just tried
-//! another password for the same user: otherwise a fast answer would confirm guesses at any rate.
+//! A password that was verified recently needs no job. Its login still waits for its turn if the same address has just
+//! tried another password for the same user. Otherwise the fast answer would confirm a correct guess, and an attacker
+//! could guess without a rate limit.
 
 use crate::{
     error::{self, Error},
@@ -26,7 +27,8 @@ pub const PASSWORD_BYTES_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 const WAITING_OF_ADDRESS_MAX: usize = 512;
 const VERIFIED_MAX: usize = 4096;
-/// The weight of a job in its fair queue. Names take turns after each job.
+/// The weight of a job in its fair queue. It equals the queue's quantum, so the next user name gets its turn after each
+/// job.
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
 const FAILURE_PAUSE: Span = Span::millis(200);

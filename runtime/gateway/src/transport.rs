@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
-/// while a request is unanswered, and `h2` does not read while the client has not read the answer to a ping.
+/// while a request is unanswered, and `h2` stops reading until the client has read the answer to its ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Maximum bytes buffered for the socket, by default. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;

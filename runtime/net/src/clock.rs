@@ -49,8 +49,8 @@ pub fn process_processor_time() -> Span {
     Span(read_ns(ClockId::ProcessCPUTime))
 }
 
-/// Wall-clock time in nanoseconds since 1970. It can jump backwards, so it is only for display, and for the first
-/// revision of a restored cluster.
+/// Wall-clock time in nanoseconds since 1970. It can jump backwards, so leases and timeouts do not use it. It serves as
+/// the time of day, for example in stamps, in backups, and for the first revision of a restored cluster.
 pub fn unix_ns() -> u64 {
     read_ns(ClockId::Realtime)
 }

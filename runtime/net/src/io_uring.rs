@@ -1,12 +1,13 @@
 //! io_uring batches: sends or receives on many connections with one system call.
 //!
 //! If every client has its own connection, most of a member's work for a request is system calls: one to receive the
-//! request and one to send the answer. `io_uring` accepts a list of transfers in one call. It is used for nothing else:
-//! the poll determines which connections are ready, no transfer waits for data, and all of them are finished when the
-//! call returns.
+//! request and one to send the answer. `io_uring` accepts a list of transfers in one call. Ios uses io_uring for
+//! nothing else: the poll determines which connections are ready, no transfer waits for data, and all of them are
+//! finished when the call returns.
 //!
-//! This needs Linux 6.1 or later, and many containers forbid it. So it is optional: after a batch, each connection
-//! still runs its ordinary read or write code. That code first handles the result of the batched transfer, if any.
+//! Batches need Linux 6.1 or later, and many containers forbid io_uring. So batches are optional: after a batch, each
+//! connection still runs its ordinary read or write code. That code first handles the result of the batched transfer,
+//! if any.
 
 #![expect(unsafe_code, reason = "the kernel gets pointers to buffers and uses them until it reports completion")]
 
@@ -48,8 +49,8 @@ pub struct BatchRead<'b> {
 }
 
 thread_local! {
-    /// Each thread has one ring, and keeps it until the thread ends. Closing it earlier would interrupt the thread's
-    /// next blocking system call, which may belong to other code.
+    /// Each thread has one ring, and keeps it until the thread ends. Closing the ring earlier would interrupt the
+    /// thread's next blocking system call, which may belong to other code.
     static RING: RefCell<Ring> = const { RefCell::new(Ring::Unused) };
 }
 

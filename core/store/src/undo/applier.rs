@@ -1,8 +1,8 @@
 //! Writes one page of a plan, in batches.
 //!
-//! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A condition
-//! also fails if an earlier attempt has written the key. So a read decides about the steps that are not known to be
-//! written: a key is in conflict only if it does not have the wanted state.
+//! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A step's
+//! condition also fails if an earlier attempt of this undo has already written the key. So after each batch, a read
+//! checks the steps that are not known to be written: a key is in conflict only if it does not have the wanted state.
 
 use super::{Action, Content, Step};
 use crate::{
@@ -14,8 +14,9 @@ use bytes::Bytes;
 use iosdb_core::{Revision, service::Access};
 
 const BATCH_STEPS_MAX: usize = 1000;
-/// The size of a batch's steps, unless it has only one. A request has each key twice, and every member accepts 512 KiB.
-/// Drivers join shorter pages, so that a small undo is atomic.
+/// Maximum total size of a batch's steps. A batch of one step may be larger. A request contains each key twice, in the
+/// condition and in the write, and must fit into the 512 KiB that every member accepts. Drivers join pages that are
+/// shorter than this, so that a small undo is one atomic batch.
 pub const BATCH_BYTES_MAX: usize = 200 << 10;
 
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ pub struct Applier {
     steps: Vec<(Bytes, Action)>,
     /// The positions of the steps that are still to be written.
     unwritten: VecDeque<usize>,
-    /// The positions of the last batch's steps that a read must decide.
+    /// The positions of the last batch's steps that are not known to be written. The next read checks their keys.
     unverified: Vec<usize>,
     batch_steps_max: usize,
     revision: Option<Revision>,
@@ -44,7 +45,7 @@ impl Applier {
         Self { steps, unwritten, unverified: Vec::new(), batch_steps_max: BATCH_STEPS_MAX, revision: None }
     }
 
-    /// All steps. Once there is no more request, their actions say what has happened.
+    /// All steps. Once [`Applier::request`] returns `None`, the action of each step says what has happened.
     pub fn steps(&self) -> impl Iterator<Item = Step<'_>> {
         (0..self.steps.len()).map(|position| self.step(position))
     }
@@ -77,7 +78,8 @@ impl Applier {
                 outcomes.iter().map(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).collect()
             }
             Ok(Reply::Brief(BriefReply::Done { succeeded })) if is_write => vec![succeeded; count],
-            // A brief reply lacks the reason for the refusal. The retry returns it.
+            // A brief reply lacks the reason for the refusal. The driver sends the request again, and the next reply
+            // has the reason.
             Ok(Reply::Brief(BriefReply::Refused)) => return Ok(()),
             Ok(Reply::Refused(error)) => return self.on_refusal(error),
             _ => return Err(ReplyError::Unexpected),
@@ -94,7 +96,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Call this if a member refuses the request for its size. One key that cannot be written must not block the rest.
+    /// Call this if a member refuses the request for its size. The batch is halved, and a single step that is still too
+    /// large is skipped, so that one key cannot block the rest.
     pub fn on_too_large(&mut self) {
         let count = if self.unverified.is_empty() { self.batch_len() } else { self.unverified.len() };
         self.unverified.drain(..).rev().for_each(|position| self.unwritten.push_front(position));

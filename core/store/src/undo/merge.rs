@@ -20,16 +20,16 @@ pub enum Side {
 
 #[derive(Clone, Debug)]
 pub struct Merge {
-    /// The revision of the source; `Revision(0)` is its current one.
+    /// The revision at which the source is read. `Revision(0)` means the source's current revision.
     at: Revision,
     with_leases: bool,
     /// The keys that are still to be read from the source.
     unread: Option<KeyRange>,
     /// The source's last page, as a list of pairs.
     wanted: Bytes,
-    /// The part of that page's interval that is still to be read from the cluster.
+    /// The part of that page's key range that is still to be read from the cluster.
     uncompared: Option<KeyRange>,
-    /// Leases of that page.
+    /// The leases in `wanted` that have not been looked up in the cluster yet.
     unchecked_leases: BTreeSet<LeaseId>,
     ended_leases: BTreeSet<LeaseId>,
 }
@@ -94,7 +94,8 @@ impl Merge {
     }
 }
 
-/// Splits off the keys that a page of a read of `keys` has covered.
+/// `page` is the reply to a read of `keys`. Removes the key range that `page` covers from `keys`, and returns that
+/// range.
 fn take_covered(keys: &mut Option<KeyRange>, page: &Found<'_>) -> Option<KeyRange> {
     let mut covered = keys.take()?;
     if page.more {

@@ -1,12 +1,13 @@
 //! Undo: new writes that give keys an earlier state.
 //!
-//! A plan is a list of [`Step`]s in the order of their keys. A [`Planner`] reads it from the history, and a [`Merge`]
-//! computes it from another store. An [`Applier`] writes one page of it. None of them has a clock or a connection: a
-//! driver sends their `request`, and passes the reply back. After a failure or an unknown outcome, the driver sends the
-//! same request again. So `ios`, the gateway and the simulator run the same code.
+//! A plan is a list of [`Step`]s in the order of their keys. A [`Planner`] reads a plan from the history, and a
+//! [`Merge`] computes one from another store. An [`Applier`] writes one page of a plan. None of the three has a clock
+//! or a connection: a driver sends the result of their method `request`, and passes the reply back. After a failure or
+//! an unknown outcome, the driver sends the same request again. `ios`, the gateway and the simulator are such drivers,
+//! so they all run the same code.
 //!
-//! Each write has the condition that its key has not changed since the plan. A write changes its key, so a repeated or
-//! delayed request has no further effect.
+//! Each write has the condition that its key has not changed since the plan was made. A write changes its key, so a
+//! repeated or delayed request has no further effect.
 
 mod applier;
 mod merge;

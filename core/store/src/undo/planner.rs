@@ -17,7 +17,7 @@ impl Planner {
         Self { scope, rest: Some(keys.into()) }
     }
 
-    /// From the first reply on, `last` is a fixed revision.
+    /// If `last` was `Revision(0)`, the first reply replaces it with the store's revision at that time.
     pub fn scope(&self) -> Scope {
         self.scope
     }

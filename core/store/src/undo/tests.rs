@@ -169,7 +169,7 @@ fn a_merge_with_another_store_gives_the_same_plan_as_the_history() {
 }
 
 #[test]
-fn the_condition_for_an_absent_key_stays_out_of_a_log_that_older_programs_read() {
+fn restoring_a_deleted_key_is_refused_below_the_insight_level() {
     let mut cluster = Cluster::after(&["put a 1", "delete a"]);
     let (access, request) = Applier::new(&cluster.plan(revisions(3, 3)).unwrap()).request().unwrap();
     assert_eq!(Store::default().check(access, &request), Err(RequestError::Invalid(crate::NEEDS_INSIGHT_LEVEL.into())));

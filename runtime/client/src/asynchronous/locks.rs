@@ -201,7 +201,8 @@ impl Recipe for ClaimWithDeadline {
     }
 }
 
-/// A recipe on the background thread. Dropping it releases what the recipe holds or waits for.
+/// A recipe on the background thread. Dropping this handle releases the recipe's lock or lease, or its place in the
+/// queue.
 #[derive(Debug)]
 pub(super) struct RunningRecipe {
     worker: Arc<Worker>,

@@ -173,7 +173,8 @@ impl Store {
         self.read_history(ChangeQuery { limit, ..ChangeQuery::new(Keys::One(key.as_ref())) }).await
     }
 
-    /// The revision of the state at `time`. It is refused with `TimeTooOld` if the history does not reach back so far.
+    /// The revision of the state at `time`. The request is refused with `TimeTooOld` if the history does not reach back
+    /// so far.
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         let time = UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0);
         self.execute(Operation::RevisionAt { time }, |_, outcome| match outcome {

@@ -129,7 +129,8 @@ impl Store {
         block_on(self.0.history(key, limit))
     }
 
-    /// The revision of the state at `time`. It is refused with `TimeTooOld` if the history does not reach back so far.
+    /// The revision of the state at `time`. The request is refused with `TimeTooOld` if the history does not reach back
+    /// so far.
     pub fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         block_on(self.0.revision_at(time))
     }
@@ -252,9 +253,9 @@ impl Range {
 /// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
 /// `next` waits for the next change. Dropping the iterator ends the watch.
 ///
-/// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The iterator ends after an
-/// error, which means that the store was closed or that the next change is compacted. After a compaction, start a new
-/// watch and read the keys again.
+/// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The iterator
+/// ends after an error, which means that the store was closed or that the next change is compacted. After a compaction,
+/// start a new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch(asynchronous::Watch);
 

@@ -155,7 +155,7 @@ impl DirectConnection {
     /// probing an unknown port never leaks a password.
     fn ask_first(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
-            // Report a failure as `NoAnswer`, because the connection itself was accepted.
+            // Report a failure as `NoAnswer`, because the node has accepted the connection.
             self.handshake().map_err(AskError::NoAnswer)?;
         }
         self.ask(request)
@@ -175,7 +175,7 @@ impl DirectConnection {
         self.send(&frame.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
     }
 
-    /// Sends `plain` and any pending TLS records. The session buffers `plain` until the handshake is complete.
+    /// Sends `plain` and any pending TLS records. The TLS session buffers `plain` until the handshake is complete.
     fn send(&mut self, plain: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return self.socket.write_all(plain) };
         tls.send(plain);

@@ -18,8 +18,8 @@
 //! All lanes belong to one cluster. Once a lane has confirmed the cluster id, every other lane adopts that id before
 //! its next step.
 //!
-//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So a
-//! batch of answers takes one read, and the next batch of requests takes one write.
+//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So one
+//! read of a socket receives a whole batch of answers, and one write sends the next batch of requests.
 //!
 //! [`ask`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its status.
 
@@ -147,7 +147,7 @@ pub struct Driver {
     routes: Routes,
     /// Resolves host names for the lanes that wait to connect.
     resolver: Resolver<(usize, EndpointId)>,
-    /// The open connections. The key of each is also its poll token.
+    /// The open connections. A connection's key in the slab is also its poll token.
     connections: Slab<SharedConnection>,
     /// Connections with an event or unread data, without duplicates. Some may be closed already.
     ready_connections: Vec<u64>,
@@ -535,8 +535,8 @@ impl Driver {
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, mut found)) = self.resolver.next_result() {
             if let Ok(addresses) = &mut found {
-                // An unresponsive address uses up a whole attempt. Start at a random address, so that the same one does
-                // not block every attempt.
+                // An unresponsive address uses up a whole attempt. Start at a random address, so that one unresponsive
+                // address does not block every attempt.
                 let first = random().map_or(0, |random| random as usize % addresses.len());
                 addresses.rotate_left(first);
             }

@@ -1,9 +1,9 @@
 //! Routes responses to the lanes that share a connection. Each lane is one client session, and numbers its
 //! requests independently of the other lanes.
 //!
-//! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. A
-//! response to a write goes to the lane that last sent a write with the response's session. An invalid response from
-//! a node may reach any lane or none; lanes ignore responses that they do not expect.
+//! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. The
+//! response to a write names a session, and goes to the lane that last sent a write in that session. An invalid
+//! response from a node may reach any lane or none; lanes ignore responses that they do not expect.
 
 use iosdb_core::{
     SessionId,

@@ -26,9 +26,10 @@ struct ActiveRecipe {
 #[derive(Default)]
 pub(super) struct Recipes {
     running: BTreeMap<TaskId, ActiveRecipe>,
-    /// Maps each pending operation of the driver to its recipe, and to the id that the recipe uses for it.
+    /// For each pending operation of the driver: the recipe that submitted it, and the recipe's own id for the
+    /// operation.
     requests: BTreeMap<OperationId, (TaskId, OperationId)>,
-    /// Maps each open watch of the driver to its recipe, and to the id that the recipe uses for it.
+    /// For each open watch of the driver: the recipe that opened it, and the recipe's own id for the watch.
     watches: BTreeMap<WatchId, (TaskId, WatchId)>,
     deadlines: BTreeSet<(Time, TaskId)>,
     inputs: VecDeque<(TaskId, RecipeInput)>,

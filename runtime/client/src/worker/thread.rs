@@ -120,7 +120,8 @@ impl EventLoop {
         }
     }
 
-    /// Turns a timeout without any refusal into [`StoreError::Unreachable`], if connections have failed.
+    /// Returns [`StoreError::Unreachable`] for a call that timed out as not done, if no member has refused the call and
+    /// some connection has failed.
     fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
         if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
             let errors = self.driver.connection_errors().map(|(address, error)| format!("{address}: {error}"));

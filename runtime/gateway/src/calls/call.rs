@@ -21,15 +21,17 @@ use iosdb_core::{Caller, Revision, Span, Time};
 use prost::Message;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
-/// A tenant may use this fraction of the memory for requests even if others have filled it.
+/// A tenant may use `request_memory_max` divided by this number, even if other tenants have filled that memory.
 const GUARANTEED_SHARE_DIVISOR: usize = 64;
-/// A message of up to this many bytes is sent in one piece, even if it could share a part with others.
+/// A message of up to this many bytes is copied into one buffer, even if it could share its encoded fields with other
+/// messages.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 /// The most [elements](json::count_elements) in one body.
 const JSON_ELEMENTS_MAX: usize = 1 << 17;
-/// A tenant may decode one element in this time, which is several times what that takes, and so much at once.
+/// The time that a tenant is charged for each element that it decodes: several times the real cost. A tenant waits
+/// while its charges are more than [`JSON_BURST`] ahead of the clock.
 const JSON_ELEMENT_COST: Span = Span::nanos(4000);
 const JSON_BURST: Span = Span::millis(20);
 
@@ -104,7 +106,8 @@ impl Call {
         Ok(request)
     }
 
-    /// Replaces the body in the inbox with its messages. A tenant waits here, so that its bodies leave time for others.
+    /// Replaces the JSON body in the inbox with the messages that the body contains. The call waits first if its tenant
+    /// has used up its decoding time, so that one tenant cannot take all of the gateway's time.
     pub async fn decode_json(&self, method: &json::Method) -> Result<(), Error> {
         let (body, _end) = (self.request().await?, self.message().await);
         let elements = json::count_elements(&body);
@@ -147,8 +150,9 @@ impl Call {
         }
     }
 
-    /// Whether the tenant may reserve memory although it is full. That protects it from the heaviest tenant. All others
-    /// together stay within the limit, so many tenants cannot add up their shares.
+    /// Whether this call's tenant may reserve memory although the memory for requests is full. This guaranteed share
+    /// protects a tenant from the heaviest tenant. The share applies only while all tenants except the heaviest
+    /// together stay within the limit, so the shares of many tenants cannot add up without bound.
     fn is_within_share(&self) -> bool {
         let (limit, reserved) = (self.limits().request_memory_max, &self.shared.borrow().reserved_bytes);
         reserved.of(self.inbox.borrow().tenant) <= limit / GUARANTEED_SHARE_DIVISOR
@@ -209,7 +213,8 @@ impl Call {
         self.inbox.borrow().received_count
     }
 
-    /// Reports the authenticated caller. Used by internal calls whose only job is to verify credentials.
+    /// Reports the authenticated caller to the gateway. For an internal call that only verifies credentials, the caller
+    /// is the call's result.
     pub fn report_caller(&self, caller: Caller) {
         self.shared.borrow_mut().outputs.push(CallOutput::Identified(self.id, caller));
     }

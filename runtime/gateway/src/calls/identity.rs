@@ -24,7 +24,7 @@ use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash};
 use sha2::{Digest, Sha256};
 
 const CACHED_TOKENS_MAX: usize = 4096;
-/// For this fraction of its lifetime, a token is accepted without asking the store again.
+/// A verified token is accepted without asking the store again for at most its TTL divided by this number.
 const CACHE_TTL_DIVISOR: u64 = 10;
 const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
 const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
@@ -84,7 +84,8 @@ impl Call {
         }
     }
 
-    /// Checks that the name in a certificate is a user. A follower would otherwise forward its writes into the log.
+    /// Checks that the name in the caller's certificate belongs to a user. Otherwise a follower would forward the
+    /// writes of an unknown user into the log.
     pub async fn check_certified_user(&self) -> Result<(), Error> {
         let Principal::Certified(name) = self.caller.borrowed().principal() else { return Ok(()) };
         let revision = self.auth_status().revision;
@@ -97,7 +98,8 @@ impl Call {
         Ok(())
     }
 
-    /// A call starts in the share of its connection, because its token is not verified yet.
+    /// Counts the call against the tenant of its authenticated caller. Until its credentials are verified, a call
+    /// counts against the tenant of its connection.
     fn move_to_share_of_caller(&self) -> Result<(), Error> {
         let (shared, tenant) = (&mut *self.shared.borrow_mut(), self.caller.borrowed().tenant());
         shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
@@ -188,7 +190,8 @@ impl Call {
         }
         let version = self.verify(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
         let caller = self.caller_as(Some((&credentials.user, version)));
-        // This read counts against the rate limit of the user, unlike the write of the member.
+        // This read makes the login count against the user's rate limit. The write below does not count, because the
+        // member sends it under its own identity.
         let counted = self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
         counted.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
@@ -272,7 +275,8 @@ impl Call {
     }
 }
 
-/// Decodes the reply to an auth request. A placeholder for a reply that is no longer cached is reported as a timeout.
+/// Decodes the reply to an auth request. If the session no longer caches the reply, a retry gets only a placeholder,
+/// which is reported as a timeout.
 pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
     AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
 }

@@ -20,8 +20,8 @@ use std::{
 
 /// The memory of one long range: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
-/// How long a range waits for a permit before it is refused. Clients that stop reading could otherwise block it
-/// forever.
+/// How long a range waits for a permit before it is refused. Clients that stop reading could otherwise keep their
+/// permits, and block the range forever.
 pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl Drop for LongReply {
     }
 }
 
-/// The call that may take a permit now: the oldest one of the tenant that has the fewest.
+/// The call that may take a permit now: the oldest waiting call of the tenant that holds the fewest permits.
 fn next_call(shared: &Shared) -> Option<CallId> {
     let LongReplies { granted, waiting } = &shared.long_replies;
     let permits = (shared.limits.request_memory_max / REPLY_MEMORY_BYTES).max(1);

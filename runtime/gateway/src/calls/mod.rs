@@ -6,7 +6,8 @@
 //! through which it talks to [its client](call) and to [the cluster](requests).
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
-//! queued messages, and pauses its watches at the node. The [`crate::Gateway`] limits the memory of all calls together.
+//! queued messages, and the call's watches are paused at the node while too many events are queued. The
+//! [`crate::Gateway`] limits the memory of all calls together.
 
 mod call;
 mod identity;
@@ -304,8 +305,8 @@ impl Calls {
 
     /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
     pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
-        // Keep unauthenticated writes out of the log, into which a follower would forward them. Submit a read instead,
-        // which gets the same denial.
+        // A follower would forward an unauthenticated write into the log. To prevent that, submit a read instead, which
+        // gets the same denial.
         let is_write = request.execution_mode == ExecutionMode::Write;
         let (recipient, request) = if is_write && self.is_auth_enabled() && request.caller.borrowed().user().is_none() {
             let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), AuthRequest::Status.to_bytes());
@@ -360,7 +361,7 @@ impl Calls {
                 shared.outputs.push(CallOutput::Executed(id, outcome));
             }
             (Some(Recipient::Stranger(id)), Completion::Store(outcome)) => {
-                // Without a denial, authentication has just been turned off, and a retry will succeed.
+                // If the read was not denied, authentication has just been turned off, and a retry will succeed.
                 let why =
                     if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Refusal::NotReady) };
                 shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why }));

@@ -39,7 +39,8 @@ pub(crate) enum CallOutput {
 pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
-    /// The driver, for an unauthenticated write that was replaced by a read to obtain the denial.
+    /// Like `Driver`, for an unauthenticated write. The gateway has sent a read in its place, only to obtain the
+    /// denial.
     Stranger(HttpRequestId),
     Compactor,
 }
@@ -57,7 +58,7 @@ pub(super) struct Shared {
     pub calls: Shares,
     /// The bytes that the calls of each tenant have reserved for large requests and replies.
     pub reserved_bytes: Shares,
-    /// The time that each tenant has taken for decoding JSON.
+    /// Limits the time that the gateway spends on decoding each tenant's JSON.
     pub decoding: TokenBuckets,
     pub sessions: Sessions,
     pub last_request: RequestId,
@@ -68,7 +69,7 @@ pub(super) struct Shared {
     pub events: SharedEvents,
     pub passwords: Passwords,
     pub tokens: BTreeMap<TokenHash, CachedToken>,
-    /// The names in certificates that were users, with the revision of users and roles at that time.
+    /// The certificate names that are known to belong to users, each with the auth revision at which it was checked.
     pub certified_users: BTreeMap<String, u64>,
 }
 

@@ -22,8 +22,8 @@ const COALESCE_MAX: usize = 4 << 10;
 /// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
 const GZIP_SETUP_COST: usize = 16 << 10;
 
-/// Whether a request is a gRPC call. Other requests must not get a gRPC response: it has the status 200 even on
-/// failure, which their clients would mistake for success.
+/// Whether a request is a gRPC call. Other requests must not get a gRPC response: that response has the HTTP status 200
+/// even on failure, so a client without gRPC would mistake a failure for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request
         .headers()

@@ -37,11 +37,14 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Maximum number of concurrent streams on one connection: as many as a member has calls. Clients queue further calls.
+/// Maximum number of concurrent streams on one connection: equal to a member's default limit on calls. Clients queue
+/// further calls.
 pub(crate) const STREAMS_MAX: u32 = 1 << 16;
-/// The same at the monitoring address, which strangers may reach. Each received frame polls all streams.
+/// The limit on streams at the monitoring address. It is low, because unauthenticated clients may reach that address,
+/// and each received frame makes the gateway poll all streams of the connection.
 pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
-/// Maximum number of streams that a client resets before they are accepted. More are an attack (CVE-2023-44487).
+/// Maximum number of streams that a client may reset before the gateway accepts them. A higher number counts as an
+/// attack (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 2048;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
@@ -49,7 +52,8 @@ const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// How long an idle connection may go without progress. It is idle if it has no call, or a call waits for the client.
+/// How long an idle connection may go without progress. A connection is idle if it has no call, or if one of its calls
+/// waits for the client.
 const IDLE_TIMEOUT: Span = Span::secs(300);
 /// The driver works on at most this many requests of one connection at a time. Further requests wait. Otherwise one
 /// client could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.

@@ -1,5 +1,5 @@
-//! The service `Cluster`. Unlike in etcd, a new member is started first and added afterwards: until then it is a
-//! learner, which the configuration does not list.
+//! The service `Cluster`. Unlike in etcd, a new member is started first and added afterwards: until it is added, it is
+//! a learner, which the configuration does not list.
 
 use crate::{
     calls::Call,
@@ -21,7 +21,7 @@ const CHANGE_TIMEOUT: Span = Span::secs(3);
 /// The minimum time to wait for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
-/// The interval at which a change is repeated until it takes effect.
+/// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::millis(250);
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
@@ -143,7 +143,7 @@ async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) 
             ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
         }
         if roster.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
-            // A refusal says nothing about the first attempt. Only the roster shows the outcome.
+            // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the outcome.
             _ = propose(call, change, force).await;
             proposed_at = call.now();
         }

@@ -16,10 +16,10 @@ use iosdb_store::{
 };
 use prost::Message;
 
-/// A lock lists so many holders, and as many waiters.
+/// A response lists at most this many holders of each lock, and at most this many waiters.
 const LISTED_PARTICIPANTS_MAX: usize = 100;
 const LISTED_LEASES_MAX: usize = 1000;
-/// A response gets no further lock when it has this size.
+/// Once a response has reached this size, no further lock is added to it.
 const LOCKS_BYTES_MAX: usize = 128 << 10;
 /// A listing needs at most this many times the memory of the replies that it has read.
 const MEMORY_FACTOR: usize = 8;
@@ -53,7 +53,8 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
             waiter_count: queue.waiters().len() as i64,
             waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(participant).collect(),
         };
-        // Each of many nested names visits all participants below it, so those count too.
+        // Finding the holders of a lock visits all participants of its nested locks. Count those participants too, so
+        // that many nested names cannot make one page expensive.
         bytes += lock.encoded_len() + queue.nested_count;
         locks.push(lock);
     }

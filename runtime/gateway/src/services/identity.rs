@@ -1,4 +1,5 @@
-//! The service `Identity`. A browser does not tell a page which certificate it has sent, so the console asks here.
+//! The service `Identity`. A browser does not tell a page which client certificate the browser has sent, so the web
+//! console asks this service for its user.
 
 use crate::{
     calls::Call,

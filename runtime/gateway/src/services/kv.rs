@@ -41,7 +41,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends a message for each page, and a last one with all other fields.
+/// Sends the pairs of each page as one message. A last message has the header, `count` and `more`.
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     if !ranges::can_stream(&request) {
@@ -62,7 +62,8 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     Ok(())
 }
 
-/// Reads the first page. A long reply also needs a permit; the page is dropped if the call has to wait for the permit.
+/// Reads the first page. A long reply also needs a permit. If the call has to wait for the permit, it drops the page to
+/// free the memory, and reads the page again afterwards.
 async fn begin_read<T>(
     call: &Call,
     read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,

@@ -5,8 +5,9 @@
 //! from the history afterwards. The write is still atomic, and each read sees the state that it would have seen inside
 //! the transaction.
 //!
-//! A read-only transaction with conditions on very many keys takes the same path, because peers tolerate a long pause
-//! only while a log entry is being executed.
+//! A read-only transaction with conditions on very many keys also goes through the log as a large request. Such a
+//! transaction blocks the member for a long time, and peers tolerate a long pause only while a log entry is being
+//! executed.
 
 use super::{
     kv::execute_transaction,

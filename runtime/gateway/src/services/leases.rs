@@ -99,7 +99,8 @@ async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeTo
     }
 }
 
-/// The store's index of a lease's keys has no history. To page at a fixed revision, scan all keys and filter by lease.
+/// Replies for a lease whose keys do not fit into one reply of the store. All pages must be read at one revision, but
+/// the store's index of a lease's keys has no history. So this scans all keys and filters them by lease.
 async fn reply_with_many_keys(call: &Call, id: i64) -> Result<(), Error> {
     let mut permit = LongReply::request(call);
     permit.wait(call).await?;

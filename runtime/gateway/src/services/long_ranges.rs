@@ -1,8 +1,9 @@
 //! The pages of a long range, in the order that the client wants. The store returns pages only in key order.
 //!
 //! - In descending key order, a first pass finds where each page begins. The pages are then read from last to first.
-//! - In other orders, a first pass collects the keys with their revisions, and sorts them. With a `limit`, it keeps
-//!   only the first keys. The values are then read key by key, unless they are the sort target and so are in memory.
+//! - In other orders, a first pass collects the keys with their revisions, and sorts them. With a `limit`, the pass
+//!   keeps only the first keys. The values are then read key by key. A sort by value is the exception: its first pass
+//!   already holds the values in memory.
 
 use super::{
     long_messages::{Items, LongMessage},
@@ -91,7 +92,8 @@ impl Pages {
             Source::Ascending => scan.next_page(call, request, *snapshot).await,
             Source::Descending { pages, allowed } => {
                 let Some((key, count)) = pages.pop().filter(|_| *allowed > 0) else { return Ok(None) };
-                // The store may end its page earlier than in the first pass, because it also visits newer keys.
+                // The store may end its page earlier than in the first pass, because its scan also visits the keys that
+                // were created since then.
                 let page = RangeRequest { key, limit: count as i64, sort_order: 0, ..request.clone() };
                 let (mut scan, mut pairs) = (PartialRange::unread(&page, ReadStrategy::Paged), Vec::new());
                 while pairs.len() < count {

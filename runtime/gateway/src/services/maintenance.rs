@@ -126,7 +126,8 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 /// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::MISSING_REQUEST)?;
-    // Get the revision by a write, because a member has no snapshot until the log has an entry.
+    // Get the revision with a write, not a read. A member has no snapshot until the log has an entry, and the write
+    // adds one.
     let current = call.latest_revision(ExecutionMode::Write).await?;
     if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);

@@ -140,7 +140,8 @@ async fn long_unary<Q: Message + Default>(
     serve(&call, decode(call.request().await?)?).await
 }
 
-/// Like [`long_unary`], but first counts the operations. Each may have two bytes, and takes over a hundred in memory.
+/// Like [`long_unary`], but first counts the operations. An encoded operation can be as short as two bytes, but takes
+/// over a hundred bytes once it is decoded.
 async fn transaction<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,

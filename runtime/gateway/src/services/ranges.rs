@@ -34,12 +34,13 @@ pub(super) enum ReadStrategy {
     LargeRequest,
     Paged,
     /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result. The keys are counted
-    /// in later requests, so that a long key appears only once in the first one.
+    /// in later requests, so that the first request contains a long key only once.
     SortInGateway,
 }
 
 impl ReadStrategy {
-    /// Calls `read`, and retries with [`ReadStrategy::SortInGateway`] if that is too large for the store.
+    /// Calls `read` with [`ReadStrategy::Paged`], and retries with [`ReadStrategy::SortInGateway`] if the store refuses
+    /// the first attempt as too large.
     pub async fn with_fallback<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::Paged).await {
             Err(error) if error == error::REQUEST_TOO_LARGE => read(Self::SortInGateway).await,

@@ -24,7 +24,7 @@ use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Rela
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::collections::{BTreeSet, VecDeque};
 
-/// The most compares and operations of a transaction, at all depths together.
+/// Maximum total number of compares and operations in a transaction, including its nested transactions.
 const PARTS_MAX: usize = 1 << 16;
 
 /// Refuses an encoded transaction with more than [`PARTS_MAX`] parts.
@@ -72,8 +72,9 @@ pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, E
     if count + usize::from(has_overlap) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(has_overlap) }
 }
 
-/// Checks the operations one by one. `limit` bounds each of the three lists. A nested transaction gets what its
-/// parent's longest list leaves of that limit. Returns how many operations and compares will be sent to the store.
+/// Checks the operations one by one. `limit` bounds each of the three lists: the compares and the two branches. The
+/// limit of a nested transaction is its parent's limit minus the length of the parent's longest list. Returns how many
+/// operations and compares will be sent to the store.
 fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Error> {
     let TxnRequest { compare, success, failure } = transaction;
     let longest = compare.len().max(success.len()).max(failure.len());
@@ -204,7 +205,8 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("`check` refuses an empty operation") {
-            // Outside of a transaction, etcd treats a negative revision as the current one. Inside, it does not.
+            // Outside of a transaction, etcd treats a negative revision as the current one. Inside a transaction, a
+            // negative revision below `compacted` counts as compacted.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
                 let keys = keys(&range.key, &range.range_end);
                 Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(keys) }).encode(&mut out);

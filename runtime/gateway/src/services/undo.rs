@@ -12,9 +12,9 @@ use iosdb_store::{
     undo::{Applier, BATCH_BYTES_MAX, Counts, Planner, Scope, Step},
 };
 
-/// A call begins no page after this time.
+/// Once a call has run for this long, it begins no further page.
 const CALL_TIME: Span = Span::millis(300);
-/// A response lists at most this many written keys, and as many that are left alone.
+/// A response lists at most this many written keys, and at most this many keys that are left alone.
 const LISTED_STEPS_MAX: u64 = 100;
 const LISTED_BYTES_MAX: usize = 4 << 10;
 /// The applier's index and its request take up to this many times the bytes of a page.
@@ -53,7 +53,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
     let (end, mut counts, mut steps, mut written) = (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
     while planner.cursor().is_some() && call.now() < end {
         let page = read_page(call, &mut planner, end).await?;
-        // A few bytes from the client become large writes, so they are admitted like a large request.
+        // A short undo request can cause large writes, so the call must reserve memory for them as for a large request.
         let held = if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
         call.hold(held)?;
         let mut applier = Applier::new(&page);

@@ -16,7 +16,8 @@ use iosdb_core::{
 use iosdb_store::{Measure, Operation, OperationReply, SEARCH_BYTES_MAX, SizeQuery, SizeRow};
 use prost::Message;
 
-/// The maximum number of rows in a page. Their JSON is written in one step.
+/// The maximum number of rows in a page. The limit is needed because the gateway encodes a whole page as JSON without a
+/// pause.
 const ROWS_MAX: u32 = 1000;
 
 pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {

@@ -35,8 +35,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The watch id in a response that concerns no single watch: the progress of the whole stream, or a refused creation.
 const NO_WATCH: i64 = -1;
-/// The delay before reopening a watch, or before retrying a read of the current revision. For a watch, it doubles each
-/// time, up to [`BACKOFF_MAX`].
+/// The delay before reopening a watch, or before retrying a read of the current revision. The delay of a watch doubles
+/// with each refusal, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
 const BACKOFF_MAX: Span = Span::secs(2);
 
@@ -50,10 +50,10 @@ struct StreamWatch {
     start_revision: Revision,
     /// Every event before this revision was sent.
     next_revision: Revision,
-    /// The last revision that the client was told of. If the client resumes the watch, it does so after this revision
-    /// or after an earlier one.
+    /// The last revision that was reported to the client. A client that resumes the watch continues after this revision
+    /// at the latest.
     reported_revision: Revision,
-    /// Bytes of events whose credit is not yet returned to the member.
+    /// Bytes of received events for which the member has not got new credit yet.
     consumed_bytes: u32,
     /// The events of `next_revision` received so far, if they arrive in several parts. They are held back even if the
     /// client accepts fragments, because no message of another watch may come between two fragments.
@@ -229,7 +229,8 @@ impl WatchStream<'_> {
     async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // Any other failed read is retried, because returning its error would end all watches of the stream.
+            // Retry the read unless this member is a learner or the caller is denied, because returning an error ends
+            // all watches of the stream.
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
@@ -414,8 +415,8 @@ impl WatchStream<'_> {
     /// Answers the client's progress request once the progress of every watch is known.
     ///
     /// A client resumes all its watches after the revision of the answer. If one watch had already passed that
-    /// revision, the client would get some of its events twice. So the member is first asked again for the progress of
-    /// the watches that are behind.
+    /// revision, the client would get some of its events twice. So the gateway first asks the member again for the
+    /// progress of the watches that lag behind the others.
     async fn report_progress(&mut self) {
         if self.pending_progress.take_if(|pending_progress| pending_progress.is_empty()).is_none() {
             return;
@@ -438,7 +439,8 @@ impl WatchStream<'_> {
 }
 
 impl StreamWatch {
-    /// The member counts a watch too, but not while it refuses it.
+    /// The bytes that the call is charged for this watch. The node also counts its open watches, but a refused watch
+    /// that waits to be reopened exists only here.
     fn memory(&self) -> usize {
         size_of::<Self>() + self.payload.len()
     }
@@ -455,7 +457,8 @@ impl StreamWatch {
     /// Asks the member for the progress of this watch. If the watch waits to be reopened, the first response after
     /// reopening reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
-        // With an earlier target, an answer is under way, and leads to another request if it falls short.
+        // If a target was already set, the member's answer is still pending. `forward_events` asks again if that answer
+        // does not reach the new target.
         if self.progress_target.replace(revision).is_none() {
             self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
         }

@@ -1,10 +1,10 @@
 //! The gateway's only path to the cluster: local connections to the node of its member.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
-//! so the pool grows with the load. When the pool is exhausted, requests are refused. A request may wait for earlier
-//! ones of its session, so a busy session serves only one [tenant](iosdb_core::fair), and either urgent requests or
-//! ordinary ones. The first session is kept for urgent requests, so that leases are kept alive and health checks
-//! answered under any load.
+//! so the pool grows with the load. When the pool is exhausted, requests are refused. A request may have to wait for
+//! earlier requests of its session. So a busy session serves only one [tenant](iosdb_core::fair), and does not mix
+//! urgent requests with ordinary ones. The first session is kept for urgent requests, so that leases are kept alive and
+//! health checks answered under any load.
 //!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
 //! either: each call has a [connection](watch_connection) for its watches, so that the node can pause all of them
@@ -57,13 +57,14 @@ pub(crate) struct StoreRequest {
 #[derive(Debug)]
 pub(crate) struct Sessions {
     pool: Vec<Session>,
-    /// For each session: the tenant of its last request, and whether that was urgent.
+    /// For each session: the tenant of its last request, and whether that request was urgent.
     uses: Vec<(Tenant, bool)>,
     limits: Limits,
     reached_limits: ReachedLimits,
     seed: u64,
     outbox: Outbox,
-    /// The large requests without an outcome. They are counted here, because they outlive a cancelled call.
+    /// The tenant and the size of each large request that has no outcome yet. The sessions count this memory, because a
+    /// request stays in its session after its call is cancelled.
     large: BTreeMap<RequestId, (Tenant, usize)>,
     large_bytes: Shares,
 }
@@ -122,7 +123,8 @@ impl Sessions {
         }
         self.uses.resize(self.pool.len(), Default::default());
         self.uses[index] = (tenant, is_urgent);
-        // From here on, "urgent" means priority within the session, which only refreshes of leases get.
+        // Above, `is_urgent` chose the session. Below, it gives priority within the session, and only lease refreshes
+        // get that priority.
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
@@ -140,7 +142,7 @@ impl Sessions {
         let found = open.clone().filter(is_own).find(takes_more);
         found.or_else(|| open.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
             let (own, total) = (open.clone().filter(is_own).count(), open.end.saturating_sub(1));
-            // With more tenants than sessions, some have to share one.
+            // With more tenants than sessions, some tenants have to share a session.
             has_room(own, total, self.limits.sessions_max).then_some(open.end).or_else(|| open.clone().find(takes_more))
         })
     }

@@ -276,7 +276,7 @@ fn sorted_ranges_wait_for_memory_for_their_keys() {
 }
 
 #[test]
-fn unread_ranges_of_one_user_keep_no_large_request_of_another_out() {
+fn unread_ranges_of_one_user_do_not_block_a_large_request_of_another_user() {
     let mut world = world_with(8, MIB);
     world.reconnect_with(Limits { request_memory_max: 1000, ..Limits::default() });
     let mut unread = [(); 3].map(|()| world.open("/etcdserverpb.KV/Range", &[]));

@@ -133,7 +133,8 @@ fn the_monitoring_address_allows_few_streams() {
 #[test]
 fn the_request_of_an_open_stream_counts_as_memory() {
     let name = LeaderRequest { name: vec![b'n'; 100_000].into() }.encode_to_vec();
-    // Both have their name or key in the first field, a watch one level down.
+    // `LeaderRequest` has its name in field 1. A watch request has its key in field 1 of a message that is itself
+    // field 1. So a nested `LeaderRequest` has the encoding of a watch request.
     let nested = LeaderRequest { name: name.clone().into() }.encode_to_vec();
     for (path, request) in [("/v3electionpb.Election/Observe", &name), ("/etcdserverpb.Watch/Watch", &nested)] {
         let world = &mut World::new();
@@ -144,7 +145,7 @@ fn the_request_of_an_open_stream_counts_as_memory() {
     }
 }
 
-/// The users for whom the gateway has asked whether they exist.
+/// The user names whose existence the gateway has checked.
 fn checked_users(world: &World) -> Vec<&str> {
     let check = Body::Read { mode: ReadMode::Stale, payload: AuthRequest::Check(Right::User).to_bytes() };
     world.requests.iter().filter(|(_, it)| it.body == check).filter_map(|(_, it)| it.caller.borrowed().user()).collect()

@@ -66,7 +66,7 @@ fn reference(schema: &str) -> Value {
 fn message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     let name = message.full_name();
     if !schemas.contains_key(name) {
-        // A transaction contains transactions, so the name is taken before the fields are visited.
+        // A transaction contains transactions, so reserve the name before visiting the fields. That ends the recursion.
         schemas.insert(name.to_owned(), Value::Null);
         let properties = Map::from_iter(message.fields().map(|it| (it.name().to_owned(), field(&it, schemas))));
         let schema = json!({"type": "object", "properties": properties});
@@ -91,7 +91,8 @@ fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
     with_comment(schema, &field.parent_file(), field.path())
 }
 
-/// Adds the comment of a definition of Ios. Those of etcd are in its own documentation, under its own licence.
+/// Adds a definition's `.proto` comment as its description, if the definition belongs to Ios. The comments of etcd's
+/// definitions are left out: they are in etcd's documentation, under etcd's licence.
 fn with_comment(mut object: Value, file: &FileDescriptor, path: &[i32]) -> Value {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
     let comment = locations.find(|location| location.path == path).and_then(|it| it.leading_comments.as_ref());

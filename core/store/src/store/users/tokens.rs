@@ -12,9 +12,11 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Maximum tokens per user; a new token then evicts the oldest. High, because etcd clients log in for every stream.
+/// Maximum tokens per user. At the limit, a new token evicts the user's oldest one. The limit is high, because etcd
+/// clients log in for every stream.
 const TOKENS_OF_USER_MAX: usize = 16_384;
-/// At this total, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. A login never evicts another user's token.
+/// Once all users together have this many tokens, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. A login never
+/// evicts another user's token.
 const TOKENS_MAX: usize = 65_536;
 const TOKENS_OF_USER_MIN: usize = 64;
 /// At most this many expired tokens are removed before one batch.
