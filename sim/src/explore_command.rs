@@ -56,7 +56,7 @@ pub struct ExploreArgs {
     replay: Option<PathBuf>,
 }
 
-/// What to search, in every order of the views.
+/// The parameters of a search. The search is repeated for every order of the views.
 #[derive(Clone, Copy)]
 struct Request<'a> {
     cluster: &'a str,

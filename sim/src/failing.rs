@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Maximum number of failures that a sweep shrinks. Only the first failure of each property is shrunk.
+/// Maximum number of failures that a sweep shrinks. For each violated property, only the first failure is shrunk.
 const SHRINKS_MAX: usize = 3;
 
 /// Saves failures as scenario files.

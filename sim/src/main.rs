@@ -250,7 +250,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 /// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
-/// Tells the run in words. If `events` is set, prints every event and then the run's report instead.
+/// Narrates the run in prose. If `events` is set, prints every event and then the run's report instead.
 fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {

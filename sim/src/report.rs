@@ -132,7 +132,8 @@ pub struct Summary {
     pub violations: Vec<ViolationRecord>,
     /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
     /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something. The oracle
-    /// `refinement` adds `action_NAME` for each action of the model, and `outside_WHAT` for what the model leaves out.
+    /// `refinement` adds `action_NAME` for each action of the model, and `outside_WHAT` for the runs, events and reads
+    /// that the model does not cover, by reason.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]

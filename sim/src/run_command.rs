@@ -169,8 +169,8 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // The share of time spent in checks is measured by running a few seeds again. That happens only after the last
-    // seed, so that it uses none of the time limit.
+    // The share of time spent in checks is measured by running a few seeds again. These runs come after the last seed,
+    // so that they use none of the time limit.
     if complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
@@ -281,8 +281,8 @@ fn run_resumable(
     Ok((sum, true))
 }
 
-/// The first line of a `--resume` file. It identifies the sweep. It also identifies the version of the code, by the
-/// digest of the run of the sweep's first seed.
+/// The first line of a `--resume` file. The line identifies the sweep, and also the version of the code: it includes
+/// the digest that the sweep's first seed produces.
 fn resume_header(sweep: &Sweep) -> String {
     let Sweep { source, seeds, shard, .. } = sweep;
     let first_run = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));

@@ -1,5 +1,5 @@
-//! Replays every committed scenario. Each must tell its story in a comment, and its run must end as it expects. Every
-//! line of its plan must have an effect.
+//! Replays every committed scenario. Each scenario must tell its story in a comment, and its run must meet its `expect`
+//! line. Every line of its plan must have an effect.
 //!
 //! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which
 //! node leads first. If a line has lost its effect because a different node now leads, look for a seed with which the

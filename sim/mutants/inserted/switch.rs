@@ -1,7 +1,7 @@
 //! The run-time switches of the mutants. In the scratch copy, this file is the module `iosdb_core::mutant`.
 //!
 //! The variable `IOS_MUTANT` holds the number of the active mutant, or `survey`. In a survey no mutant is active, and
-//! each switch records whether it is reached and how often its mutant would *infect* the run, that is, change a value.
+//! each switch records whether it is reached, and how often its mutant would *infect* the run, that is, change a value.
 
 extern crate std;
 

@@ -30,7 +30,7 @@ pub struct Builder<'a> {
 /// A program that cargo has built.
 pub struct Executable {
     pub path: PathBuf,
-    /// The folder of its package.
+    /// The folder of the program's package.
     pub folder: PathBuf,
 }
 
@@ -121,7 +121,7 @@ impl<'a> Builder<'a> {
     }
 
     /// The mutant that most likely caused a compiler error, among those that begin at or before the error's line.
-    /// Prefers one that covers the line, then one whose kind can fail to compile, then the nearest.
+    /// Prefers a mutant that covers the line, then one whose kind of mutation can fail to compile, then the nearest.
     fn culprit(&self, error: &Value) -> Option<usize> {
         let span = error["spans"].as_array()?.iter().find(|span| span["is_primary"] == true)?;
         let (file, line) = (span["file_name"].as_str()?, span["line_start"].as_u64()? as usize);

@@ -1,5 +1,5 @@
 //! Checks mutants with the tests of their own crate. A survey first runs the tests with no mutant active, and records
-//! which tests each mutant would *infect* if it were active, that is, in which it would change a value.
+//! which tests each mutant would *infect*. A mutant infects a test if it changes a value during that test.
 
 use crate::{
     build::Executable,
@@ -46,8 +46,8 @@ impl<'a> CrateTests<'a> {
         Ok(Self(tests))
     }
 
-    /// Runs the tests that the mutant infects, and returns the name of the first to fail. Stops once the tests run so
-    /// far have used up `budget_seconds`, counting each with its duration in the survey.
+    /// Runs the tests that the mutant infects, and returns the name of the first to fail. Starts no further test once
+    /// `budget_seconds` is spent. Each test is charged the time that it took in the survey.
     pub fn test(&self, mutant: usize, budget_seconds: f64) -> Result<Option<String>, String> {
         let mut spent_seconds = 0.0;
         for test in self.0.iter().filter(|test| test.infecting_mutants.contains(&mutant)) {

@@ -149,7 +149,7 @@ impl Finder<'_> {
         self.add(node, mutation, Switch { prefix, operator: None, suffix });
     }
 
-    /// Adds one mutant for each of `constants`, which replaces the value of `condition` by that constant.
+    /// Adds one mutant for each value in `constants`. The mutant replaces the value of `condition` by that constant.
     fn force(&mut self, condition: &Expr, constants: &[bool]) {
         if has_let(condition) || matches!(condition, Expr::Lit(_) | Expr::Block(_) | Expr::Match(_) | Expr::If(_)) {
             return;

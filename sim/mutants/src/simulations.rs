@@ -1,5 +1,5 @@
-//! Tests mutants with the simulator. A survey, with no mutant active, records which runs each mutant would *infect* if
-//! it were active, that is, in which it would change a value. Only those runs are repeated with the mutant.
+//! Tests mutants with the simulator. A survey, with no mutant active, records which runs each mutant would *infect*. A
+//! mutant infects a run if it changes a value during that run. Only the infected runs are repeated with the mutant.
 
 use crate::{
     process::{self, SURVEY_SECONDS},
@@ -14,14 +14,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// One seed in this many has the profile `beyond`, as in the long sweeps of `.ci/run full`.
 const BEYOND_ONE_IN: u64 = 6;
-/// The number of runs in one process. The time limit of the process grows with this number, and an endless loop lasts
-/// until that limit.
+/// The number of runs in one process. The number is small, because the time limit of the process grows with it, and a
+/// mutant with an endless loop uses up that whole limit.
 const BATCH_RUNS: usize = 16;
 
 /// A line of the worker's output: events, digest, seconds, violated oracle, and infections per reached mutant.
 type WorkerLine = (u64, u64, f64, Option<String>, Vec<(usize, u64)>);
 
-/// A scenario or seed, and its outcome without a mutant.
+/// A scenario or seed, and its outcome with no mutant active.
 struct Run {
     /// A path from the root of the workspace, or `PROFILE:SEED`.
     name: String,

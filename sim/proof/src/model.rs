@@ -1,4 +1,5 @@
-//! A parsed model: a transition system whose state is a set of relations. All of them are empty at first.
+//! A parsed model: a transition system whose state is a set of relations. All these relations are empty in the initial
+//! state.
 
 /// A position in [`Model::sorts`].
 pub type SortId = usize;
@@ -15,15 +16,15 @@ pub struct Model {
     pub variables: Vec<Variable>,
     pub axioms: Vec<Named>,
     pub actions: Vec<Action>,
-    /// Together they are inductive.
+    /// The conjunction of the invariants is inductive.
     pub invariants: Vec<Named>,
-    /// Each follows from the invariants and the earlier lemmas.
+    /// Each lemma follows from the invariants and the earlier lemmas.
     pub lemmas: Vec<Named>,
-    /// Each follows from the invariants and the lemmas.
+    /// Each theorem follows from the invariants and the lemmas.
     pub theorems: Vec<Named>,
     /// For each attempt to find an example, the size of each sort.
     pub example_sizes: Vec<Vec<usize>>,
-    /// They make examples plausible. No proof assumes them.
+    /// Constraints that make examples plausible. No proof assumes them.
     pub example_rules: Vec<Named>,
 }
 
@@ -41,11 +42,12 @@ pub struct Symbol {
     pub parameters: Vec<VariableId>,
     /// `None` for a relation.
     pub result: Option<SortId>,
-    /// Whether actions change it. Only relations change.
+    /// Whether actions change the symbol. Only relations change.
     pub is_state: bool,
-    /// Whether it is state that only the proof reads.
+    /// Whether the symbol is state that only the proof reads.
     pub is_ghost: bool,
-    /// The meaning, in which each parameter's name is a word.
+    /// The symbol's meaning as an English phrase. A word in the phrase that is a parameter's name stands for the
+    /// argument.
     pub words: String,
 }
 
@@ -59,7 +61,8 @@ pub struct Variable {
 pub struct Named {
     pub name: String,
     pub formula: Formula,
-    /// The invariants and lemmas with an `exists` that the proof of this formula needs.
+    /// The invariants and lemmas that contain an `exists` and are needed to prove this formula. Universal ones are
+    /// always assumed.
     pub using: Vec<String>,
 }
 
@@ -68,7 +71,8 @@ pub struct Action {
     pub name: String,
     pub parameters: Vec<VariableId>,
     pub guards: Vec<Named>,
-    /// All conditions read the state before the action. Of two updates of one tuple, the later one counts.
+    /// The conditions of all updates read the state before the action. If two updates affect one tuple, the later one
+    /// wins.
     pub updates: Vec<Update>,
     /// Like `updates`, but only the proof needs them.
     pub ghost_updates: Vec<Update>,
@@ -79,7 +83,8 @@ pub struct Action {
 pub struct Update {
     pub relation: SymbolId,
     pub arguments: Vec<Term>,
-    /// Each is exactly one of the `arguments`. Empty for an update of one tuple.
+    /// Each of these variables occurs exactly once in `arguments`, as a whole argument. Empty for an update of one
+    /// tuple.
     pub variables: Vec<VariableId>,
     pub condition: Option<Formula>,
     pub adds: bool,
@@ -107,7 +112,7 @@ pub enum Formula {
 }
 
 impl Action {
-    /// Includes the updates of ghosts.
+    /// The updates of `relation`, including ghost updates.
     pub fn updates_of(&self, relation: SymbolId) -> impl Iterator<Item = &Update> {
         self.updates.iter().chain(&self.ghost_updates).filter(move |update| update.relation == relation)
     }

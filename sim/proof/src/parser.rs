@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, mem};
 
 type Parsed<T> = Result<T, String>;
 
-/// An error begins with the number of its line.
+/// Parses a model. An error message begins with the line number.
 pub fn parse(text: &str) -> Result<Model, String> {
     let mut parser = Parser { tokens: tokens(text), ..Parser::default() };
     while !parser.peek().is_empty() {
@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<Model, String> {
     Ok(parser.model)
 }
 
-/// The tokens with their lines, last one first.
+/// The tokens with their line numbers, in reverse order.
 fn tokens(text: &str) -> Vec<(usize, &str)> {
     let mut tokens = Vec::new();
     for (line, mut rest) in (1..).zip(text.lines().map(str::trim)) {
@@ -46,7 +46,7 @@ struct Parser<'a> {
     sorts_of_variables: BTreeMap<&'a str, SortId>,
     definitions: BTreeMap<&'a str, (Vec<VariableId>, Formula)>,
     scope: Vec<VariableId>,
-    /// The variables that nothing binds. `None` where such a variable is an error.
+    /// The free variables of the current statement. `None` where a free variable is an error.
     free: Option<Vec<VariableId>>,
 }
 
@@ -92,7 +92,7 @@ impl<'a> Parser<'a> {
         Ok(items)
     }
 
-    /// An empty list has no parentheses.
+    /// Parses a list in parentheses. An empty list is written without them.
     fn parenthesized<T>(&mut self, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         if !self.take("(") {
             return Ok(Vec::new());
@@ -140,7 +140,7 @@ impl<'a> Parser<'a> {
         self.model.sorts.iter().position(|sort| sort.name == name).ok_or(format!("`{name}` is no sort"))
     }
 
-    /// A sort that is not listed has one value.
+    /// Parses the sizes of the sorts for one attempt to find an example. A sort that is not listed has size 1.
     fn sizes(&mut self) -> Parsed<()> {
         let mut sizes = vec![1; self.model.sorts.len()];
         for (size, sort) in self.list(",", |parser| Ok((parser.next(), parser.known_sort()?)))? {

@@ -1,4 +1,5 @@
-//! The axioms about indexes are true of numbers. A false one would leave some windows out of the proof.
+//! Checks that the axioms about indexes hold for the natural numbers. If an axiom were false for some window size, the
+//! proof would not cover that size.
 
 use iosdb_proof::{
     PROTOCOL,

@@ -49,7 +49,7 @@ pub struct CampaignResult {
     /// The combined digest of the runs of those seeds.
     pub digest: String,
     /// The first oracle that fired, and the scenario file of the failing seed; `None` if nothing was found. If only the
-    /// failover times were out of tolerance, this is [`FAILOVER`] and the report of the campaign.
+    /// failover times were out of tolerance, the pair is [`FAILOVER`] and the campaign's report file.
     pub caught: Option<(String, PathBuf)>,
 }
 

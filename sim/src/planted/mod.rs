@@ -3,7 +3,8 @@
 //! Each bug is a file `sim/planted/NAME.toml` ([`Spec`]): a description, its history in real systems, the source text
 //! to replace, and the oracles that must find it. `core/` therefore contains no test code. If the text to replace no
 //! longer exists, the spec fails with an error; it cannot silently pass. Some specs are *harmless*: they change the
-//! code without breaking any property. They exist because an oracle that fires for every change proves nothing.
+//! code without breaking any property. Harmless specs exist because an oracle that fires for every change proves
+//! nothing.
 //!
 //! One spec at a time is built in a copy of the source tree ([`Tree`]). The copy is kept between specs, so only changed
 //! files are compiled again. Then [`Bench`] runs three campaigns on one processor core: each starts at a different seed

@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Maximum number of seeds in a campaign. A bug that needs more counts as missed.
 const SEEDS_MAX: u64 = 100_000;
 
-/// A name that `oracles` may list although it is no oracle. It marks a bug that breaks no property, but changes the
-/// failover times: the comparison of `sim failover` finds such a bug at the end of a campaign.
+/// A name that `oracles` may list although no oracle has that name. The name marks a bug that breaks no property, but
+/// changes the failover times: the comparison of `sim failover` finds such a bug at the end of a campaign.
 pub const FAILOVER: &str = "failover";
 
 /// A planted bug, or a harmless change.

@@ -86,7 +86,7 @@ pub fn verdict(trial: &Trial) -> String {
     format!("{}: {} ({seeds} seeds, {seconds:.2} s{shrunk})", trial.spec.name, caught(trial))
 }
 
-/// The whole page, with a row for each trial. Any other bug keeps its row from `old_page` if its spec still exists.
+/// The whole page, with a row for each trial. Every other bug keeps its row from `old_page` if its spec still exists.
 pub fn page(trials: &[Trial], old_page: &str, spec_exists: impl Fn(&str) -> bool) -> String {
     let kept = old_page.lines().filter_map(Row::parse).filter(|row| spec_exists(&row.name));
     let rows = kept.chain(trials.iter().map(Row::of)).map(|row| (row.name.clone(), row));
@@ -113,8 +113,8 @@ pub fn page(trials: &[Trial], old_page: &str, spec_exists: impl Fn(&str) -> bool
     )
 }
 
-/// The oracles that fired, without duplicates, in the order of the campaigns. If the trial failed, its problem is
-/// returned instead.
+/// The oracles that fired, without duplicates, in the order of the campaigns. If the trial failed, returns the error
+/// message instead.
 fn caught(trial: &Trial) -> String {
     if let Some(error) = trial.error() {
         return format!("{ERROR_PREFIX}{error}");

@@ -1,8 +1,8 @@
 //! A single measured run: real nodes and real clients on the network of [`super::wires`], in simulated time.
 //!
-//! This driver is like that of `World`, and reuses its event queue, disks and clocks. The only fault is the one in
-//! the setup, and traffic is measured instead of checked. It is a separate driver so that the measurements do not
-//! slow down the sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
+//! This driver resembles `World`, and reuses the event queue, disks and clocks of `World`. The only fault is the one in
+//! the setup, and traffic is measured instead of checked. The driver is separate so that the measurements do not slow
+//! down the sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
@@ -267,8 +267,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Handles a client's connection attempt. It is accepted if the node is running, refused if the node is down but
-    /// its machine has power, and unanswered otherwise.
+    /// Handles a client's connection attempt. The attempt is accepted if the node is running, refused if the node is
+    /// down but its machine has power, and unanswered otherwise.
     fn on_connect(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
         let member = self.member(to);
         let (is_running, is_powered) = (member.node.is_some(), member.is_powered);
@@ -414,8 +414,8 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // If no leader was elected, n0 stands in for it. The choice does not matter, because the figures will show that
-        // there was no leader.
+        // If no leader was elected, n0 is treated as the leader. The choice does not matter, because the figures will
+        // show that there was no leader.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;

@@ -56,9 +56,9 @@ fn format_range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// For each cluster size, divides the figure that `of` computes for one cell of the grid by that for another. `cells`
-/// selects the two, each by its phase 2 quorum size and mode. A cluster size is skipped if either cell is missing, or
-/// if a single member is a majority.
+/// For each cluster size, returns the ratio of a figure between two cells of the grid. `of` computes the figure.
+/// `cells` selects the numerator's cell and the denominator's cell, each by its phase 2 quorum size and mode. A cluster
+/// size is skipped if either cell is missing, or if a single member is a majority.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
     let value_in = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (phase2_size, mode) = cell?;
@@ -72,8 +72,8 @@ fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(
 }
 
 /// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
-/// must never be worse, and it must be better wherever it has fewer members to wait for. So it need not be better with
-/// delegates in a cluster of three: even with majority quorums, a delegate there waits only for the leader.
+/// must never be worse, and must be better wherever it has fewer members to wait for. A cluster of three with delegates
+/// is exempt from the second rule: even with majority quorums, a delegate there waits only for the leader.
 fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);

@@ -1,5 +1,5 @@
-//! The network of a study: every machine is connected to one switch by an uplink and a downlink. All its traffic with
-//! peers and clients shares these two links.
+//! The network of a study: every machine is connected to one switch by an uplink and a downlink. All of a machine's
+//! traffic with peers and clients shares these two links.
 //!
 //! ```text
 //!   sender ── queue, serialised at the rate ──> hop ──> switch ── queue, serialised again ──> hop ──> receiver

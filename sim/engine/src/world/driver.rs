@@ -2,8 +2,8 @@
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
-//! and one for the timer. A timer stays in the queue when the deadline is postponed, so it may fire early. Such a timer
-//! is rescheduled and does not count as an event.
+//! and one for the timer. A timer stays in the queue when the deadline is postponed, so the timer may fire early. Such
+//! a timer is rescheduled and does not count as an event.
 
 use super::{
     Moment, World,
@@ -519,7 +519,8 @@ impl World {
         effect_of(&self.scenario.overrides[position])
     }
 
-    /// Ends a disk operation. If it succeeds, its writes are durable even if the node dies before learning so.
+    /// Ends a disk operation. If the operation succeeds, its writes are durable even if the node dies before it learns
+    /// the result.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
         let entries_need_space =

@@ -1,4 +1,4 @@
-//! The fault budget: tracks the position of journal records on every disk, and decides which of them may be damaged.
+//! The fault budget: tracks the position of journal records on every disk, and decides which records may be damaged.
 //!
 //! Damage is injected only where the protocol promises to survive it. The *stable members* are
 //! those that must make progress in the liveness phase. An *id slot* identifies one record of the log, and is stored
@@ -27,27 +27,27 @@
 //! 4. *A whole disk is lost only by a member that is not stable, and only once the cluster is bootstrapped.* A member
 //!    with an emptied disk never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum
 //!    finds an intact copy elsewhere. Bootstrapping needs all initial members, so it could never finish if a disk were
-//!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
-//!    by then it holds everything from before that epoch.
+//!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and by
+//!    then that disk holds everything from before that epoch.
 //!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
 //!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
-//!    goes undetected, a disk that has lied never counts as clean under rule 2, and a disk does not rot while it lies.
-//!    A lie lasts for at most one incarnation. It begins after the node has taken part in the bootstrap and its
-//!    incarnation is durable, because the next incarnation must not use the same number (H14). The simulator must not
-//!    drop the data if the node has promised a view of its own since the lie began, because the node could then lead
-//!    that view twice.
+//!    goes undetected, a disk that has lied never counts as clean under rule 2. A disk does not rot while it lies. A
+//!    lie lasts for at most one incarnation. The lie begins after the node has taken part in the bootstrap and has made
+//!    its incarnation number durable, because the next incarnation must not use the same number (H14). The simulator
+//!    must not drop the data if the node has promised a view of its own since the lie began, because the node could
+//!    then lead that view twice.
 //!
-//! 6. *An old copy is restored only if all peers would detect it, or none.* A copy taken in the latest incarnation
-//!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
-//!    used. An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would
-//!    count the member's votes, and a peer that notices cannot undo them. Therefore every other running member must
-//!    have seen a later incarnation than the one that starts from the copy. A starting member remembers no incarnations
-//!    of its peers, so the simulator cuts the restored member's power before any other member starts. The restored
-//!    member then hears from every peer that it is outdated and never votes again, so its disk counts as lost under
-//!    rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any peer before
-//!    it serves a read.
+//! 6. *An old copy is restored only if either all peers or none would detect the restore.* A copy taken in the latest
+//!    incarnation is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that
+//!    was never used. An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse
+//!    would count the member's votes, and a peer that notices cannot undo those votes. Therefore every other running
+//!    member must have seen a later incarnation than the one that starts from the copy. A starting member remembers no
+//!    incarnations of its peers, so the simulator cuts the restored member's power before any other member starts. The
+//!    restored member then hears from every peer that it is outdated and never votes again, so its disk counts as lost
+//!    under rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any peer
+//!    before it serves a read.
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
 //!    quorums of every configuration that an operator asks for. The rules ignore a configuration once one of its
@@ -55,11 +55,11 @@
 //!    configuration decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
-//! with every record in them. It is therefore never applied to a file in which the slot of a record is missing or
-//! blank.
+//! with every record in them. Such damage could hit a record that rule 1 protects, so it is never applied to a file in
+//! which the slot of a record is missing or blank.
 //!
-//! A whole log file may rot whenever rule 2 allows it, whatever its contents: its header rots too, so it cannot be
-//! mistaken for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to
+//! A whole log file may rot whenever rule 2 allows it, whatever its contents: the header rots too, so the file cannot
+//! be mistaken for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to
 //! the snapshot, so the node knows what it has lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
@@ -91,7 +91,7 @@ pub struct FaultBudget {
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     may_reconfigure: bool,
-    /// Those of `stable_machines` whose disk belongs to the cluster.
+    /// The machines in `stable_machines` whose disk belongs to the cluster.
     stable_members: NodeSet,
     /// The machines that the scenario declares stable, whether or not they are members. By default, all machines.
     stable_machines: NodeSet,

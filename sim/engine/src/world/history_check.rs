@@ -2,8 +2,8 @@
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
 //! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
-//! it fails, the checker searches for an order using only the clients' observations. A few percent of the runs skip the
-//! replay and always search.
+//! the replay fails, the checker searches for an order, and uses only the clients' observations. A few percent of the
+//! runs skip the replay and always search.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};

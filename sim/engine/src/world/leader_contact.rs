@@ -9,8 +9,8 @@
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
 //! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may support an
-//! election earlier, because its leader might be unable to commit. It may start one if the leader repeats a proposal
-//! that has stayed uncommitted for two election timeouts.
+//! election earlier, because its leader might be unable to commit. Such a member may start an election if the leader
+//! repeats a proposal that has stayed uncommitted for two election timeouts.
 
 use crate::subject::AnyService;
 use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
@@ -22,8 +22,8 @@ pub struct LeaderContact {
     arriving: Option<Heartbeat>,
     /// The latest heartbeat that the member has acknowledged without waiting for its disk.
     acknowledged: Option<Heartbeat>,
-    /// The member's commit index, and the last heartbeat time at which the index had advanced or nothing was
-    /// uncommitted.
+    /// The member's commit index, and the arrival time of the last heartbeat that found either a new commit index or no
+    /// uncommitted batch.
     commit_index: (Index, Time),
 }
 

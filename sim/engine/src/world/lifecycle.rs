@@ -165,7 +165,8 @@ impl World {
         let previous = (id, self.processes[position].incarnation);
         if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
-            // A machine that lost power left its connections open. They break now, because the machine responds again.
+            // A machine that lost power left its connections open. Those connections break now, because the machine
+            // responds again.
             self.break_connections(previous);
         }
         let process = &mut self.processes[position];

@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Breaks a connection on which the network has lost a message that the client protocol never repeats. A real
+    /// Breaks a connection on which the network has lost a message that the client protocol never resends. A real
     /// connection loses no message without breaking. Simulated connections lose all other messages silently.
     pub(super) fn break_after_loss(&mut self, connection: ConnectionId) {
         self.connections[connection.0 as usize].is_closed = true;

@@ -16,11 +16,11 @@
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - Every claim to the lock ends, and its key is deleted.
-//! - All stable members have executed everything that any of them had executed when the last client finished. This is
-//!   waived if the leader is not stable, because it may be cut off from some of them forever. The goal is fixed when
-//!   the last client finishes, because keep-alives add new entries all the time, and slower members would never catch
-//!   up with a moving goal. It is also waived if a log has filled up, because the traffic of clients may then outrun
-//!   every snapshot transfer.
+//! - All stable members have executed everything that any of them had executed when the last client finished. This
+//!   requirement is waived if the leader is not a stable member, because such a leader may be cut off from some stable
+//!   members forever. The goal is fixed when the last client finishes, because keep-alives add new entries all the
+//!   time, and slower members would never catch up with a moving goal. The requirement is also waived if a log has
+//!   filled up, because the traffic of clients may then outrun every snapshot transfer.
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
 //!   the same applied index.
 //!
@@ -114,8 +114,8 @@ impl World {
         }
     }
 
-    /// Tells clients the id of the cluster, if members were removed. The given endpoints of a client may then be too
-    /// few to identify the cluster, and a real operator would update them.
+    /// Tells clients the id of the cluster, if members were removed. Too few of a client's configured endpoints may
+    /// then remain to identify the cluster. A real operator would update the endpoints.
     fn name_cluster_after_removals(&mut self) {
         let Some(ghost) = &self.ghost else { return };
         let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
-    /// is no longer checked: they accept no events, and a late copy of a request may still change the store.
+    /// is no longer checked: silent clients accept no events, and a late copy of a request may still change the store.
     fn are_watches_and_claims_done(&self) -> bool {
         self.settles_at.is_some()
             || self.lagging_watchers().next().is_none()
@@ -256,7 +256,8 @@ impl World {
             || self.stable_applied_indexes().all(|index| index >= catch_up_index)
     }
 
-    /// Records that a member replaces its snapshot because its log is full, which restarts any transfer of the old one.
+    /// Records that a member replaces its snapshot because its log is full. A transfer of the old snapshot then has to
+    /// start over.
     #[inline]
     pub(super) fn observe_full_log(&mut self, id: NodeId, note: &Note) {
         if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)

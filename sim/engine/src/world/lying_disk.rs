@@ -52,7 +52,7 @@ impl World {
         true
     }
 
-    /// Ends a lie. Returns whether everything written since it began is lost, which only a power loss can cause.
+    /// Ends a lie. Returns whether everything written since the lie began is lost, which only a power loss can cause.
     pub(super) fn end_lie(&mut self, id: NodeId, is_power_loss: bool) -> bool {
         let position = usize::from(id.0);
         if !self.processes[position].disk.is_lying() {
@@ -70,8 +70,8 @@ impl World {
     /// Copies a node's data directory while the node runs.
     pub(super) fn copy_disk(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
-        // A disk that joined the running cluster is never copied. The simulator cannot tell which of its incarnations
-        // the peers have seen, because a delayed `Hello` may come from the disk that it replaced.
+        // A disk that joined the running cluster is never copied. The simulator cannot tell which incarnations of that
+        // disk the peers have seen, because a delayed `Hello` may come from the member's previous disk.
         if !self.ghost().is_incarnation_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Cuts the power of every other member that runs on an old copy, before `starting` starts. A starting member
-    /// remembers no incarnations of its peers, so it could not reject an old copy.
+    /// remembers no incarnations of its peers, so that member could not reject an old copy.
     pub(super) fn power_off_old_copies(&mut self, starting: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;

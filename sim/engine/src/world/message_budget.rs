@@ -31,10 +31,11 @@ pub(super) struct Progress {
     operations_ended: u64,
     /// The number of executed indexes, summed over the stable members.
     indexes_executed: u64,
-    /// Acceptances that became durable. A slow disk may make them durable long after their indexes were executed.
+    /// Acceptances that became durable. On a slow disk, that may happen long after their indexes were executed.
     acceptances: u64,
     highest_applied: Index,
-    /// Proposals with which new leaders fill gaps in the log. They might still be unexecuted when all clients are done.
+    /// Proposals with which new leaders fill gaps in the log. These proposals might still be unexecuted when all
+    /// clients are done.
     gap_proposals: u64,
     /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
     last_index: Index,

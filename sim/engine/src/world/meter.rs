@@ -1,7 +1,7 @@
 //! Measures how much of a run's real time goes into checking.
 //!
-//! Only a few extra runs outside the sweep are measured, because reading a clock twice around every check takes about
-//! as long as the check. The cost of reading the clock is measured beforehand and subtracted.
+//! The clock is read before and after every check, which takes about as long as the check itself. So only a few extra
+//! runs outside the sweep are measured. The cost of reading the clock is measured beforehand and subtracted.
 
 use super::World;
 use crate::{ghost::Ghost, guard::run_catching_panics, scenario::Scenario};

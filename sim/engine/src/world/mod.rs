@@ -309,7 +309,7 @@ impl World {
     fn reset(&mut self, scenario: &Scenario) {
         self.scenario = scenario.clone();
         if self.subject.is_some() {
-            // Only the store can be watched, and only the store has a lock.
+            // Only the store supports watches and locks.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
             (workload.etcd, workload.users) = Default::default();
@@ -487,7 +487,7 @@ pub fn addresses_of(id: NodeId) -> Addresses {
     Addresses { client: Some(id.to_string()), ..Addresses::default() }
 }
 
-/// The largest rate error of any fast clock in the scenario, in parts per million.
+/// The rate error of the fastest clock in the scenario, in parts per million; 0 if no clock is fast.
 fn max_clock_skew(scenario: &Scenario) -> u32 {
     let planned_skews = scenario.plan.iter().filter_map(|line| match &line.action {
         Action::Skew(skew) => Some(skew.ppm.0),

@@ -7,8 +7,9 @@
 //! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
 //! log up to the index that the member has applied:
 //! - The reply to a write is the reply of the write's only execution, or the brief form of that reply.
-//! - A member evaluates a read, or decides whether to admit a write, in the same step in which it answers. So it uses
-//!   one of the states that it had during that step. The oracle `read` checks that this state is recent enough.
+//! - A member evaluates a read, or decides whether to admit a write, in the same step in which it answers. So the
+//!   member uses one of the states that it had during that step. The oracle `read` checks that this state is recent
+//!   enough.
 //! - A write takes effect only if some member has admitted it.
 
 use super::{World, etcd::is_gateway, undo};
@@ -39,7 +40,7 @@ pub struct ModelCheck {
     pub undo_scopes: BTreeMap<Bytes, Scope>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
-    /// The wall clock of each batch's leader.
+    /// For each batch, the leader's time of day at the first proposal.
     pub proposal_times: BTreeMap<Digest, UnixTime>,
 }
 
@@ -130,8 +131,8 @@ impl World {
         StepStart { applied, write }
     }
 
-    /// Advances the model by the outputs of a step, and checks the outputs against the model. A crash may drop the
-    /// outputs later, but the member did compute them, and other members must compute the same.
+    /// Advances the model by the outputs of a step, and checks the outputs against the model. Outputs that a crash
+    /// drops later count too, because the member did compute them, and other members must compute the same.
     #[inline]
     pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
         if self.subject.is_none()
@@ -238,7 +239,8 @@ impl World {
                 self.report_violation(Oracle::Rights, with_readable_bytes(&text));
                 return Ok(());
             };
-            // The attempts of a write may have different authors. The batch shows which attempt it has.
+            // The attempts of a write may have different authors. The caller in the batch shows which attempt was
+            // executed.
             let author = Author::of(callers.get(*position as usize).copied().unwrap_or(caller.borrowed()));
             if write.callers.iter().all(|caller| Author::of(caller.borrowed()) != author) {
                 return Err(format!("executes request {sequence} of {session} for {author}, who never sent it"));

@@ -9,9 +9,10 @@
 //! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.
 //!
-//! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. Under any block but a
-//! clog, a message that is sent is lost. A message on a clogged link waits at the receiving end: the code that takes it
-//! off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it waits.
+//! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. Every block except a
+//! clog loses the messages that are sent on its links. A message on a clogged link waits at the receiving end: the code
+//! that takes the message off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it
+//! waits.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -212,7 +213,8 @@ impl Network {
         self.links[position].in_flight -= 1;
     }
 
-    /// Counts a message as in flight again. It had arrived at a paused receiver, and is now back in the event queue.
+    /// Counts a message as in flight again. The message had arrived at a paused receiver, and is now back in the event
+    /// queue.
     pub fn requeued(&mut self, from: u8, to: u8) {
         let position = self.position(from, to);
         self.links[position].in_flight += 1;
@@ -322,7 +324,7 @@ impl Network {
     }
 
     /// Permanently heals the links among `nodes` and the links of all clients. Also drops the overrides and queue
-    /// limits of all links, because an unhealed link may keep losing messages but must not always lose the same ones.
+    /// limits of all links, because an unhealed link may keep losing messages but must not always lose the same kinds.
     /// For example, if heartbeats kept a short queue full, the leader would stay in office while all its other messages
     /// were lost. No protocol can make progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {

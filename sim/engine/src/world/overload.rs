@@ -41,7 +41,7 @@ const MEASURED_TIMEOUTS: u64 = 8;
 const RESUME_TIMEOUTS: u64 = 10;
 /// Under steady overload, a leader's queue may hold at most this many election timeouts of work. This is twice
 /// `DELAY_MAX` in `core/src/replica/admission.rs`, because the leader can overestimate its rate by a factor of two: it
-/// measures whole batches and may have only two in flight.
+/// measures whole batches, and as few as two may be in flight.
 const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
@@ -108,15 +108,16 @@ struct Measurement {
     min_queued_bytes: u64,
 }
 
-/// The bursts that a leader has admitted. If a client moves from a follower to the leader, all its pending writes
-/// arrive at once. A queue that is not congested yet admits them all.
+/// The bursts that a leader has admitted. If a client moves from a follower to the leader, all pending writes of that
+/// client arrive at once. A queue that is not congested yet admits all these writes.
 #[derive(Debug, Default)]
 struct Bursts {
     /// The size of the leader's queue at the previous sample.
     queued_bytes: u64,
     /// When the queue was last so short that it might not have been congested.
     short_queue_at: Time,
-    /// The total growth of an uncongested queue in excess of the offered load.
+    /// The total number of bytes by which the queue, while not congested, has grown faster than the offered load
+    /// explains.
     bytes: u64,
 }
 
@@ -173,7 +174,8 @@ impl Overload {
         }
     }
 
-    /// Records a proposal. Returns a large request in it that the same leader already put into another batch, if any.
+    /// Records a proposal. If the batch has a large request that the same leader already put into another batch,
+    /// returns that request.
     fn observe_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
         let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
@@ -225,8 +227,8 @@ impl World {
         self.observe_capacity_change();
     }
 
-    /// Records when the send buffer of a link will be empty. The link's send window was measured before a throttle
-    /// began, so it may fill the buffer of a throttled link with bytes that no heartbeat can overtake.
+    /// Records when the send buffer of a link will be empty. After a throttle begins, the link's send window still
+    /// reflects the earlier bandwidth. So the sender may fill the buffer with bytes that no heartbeat can overtake.
     pub(super) fn observe_send_buffer(&mut self, (from, to): (u8, u8), drained_at: Time) {
         let is_throttled = |end: u8| self.processes[usize::from(end)].impairment.bandwidth > 0;
         if drained_at.since(self.now()) > Span(self.timeouts(1).0 / 2)
@@ -355,7 +357,8 @@ impl World {
         self.outcome.checks.count(Oracle::Amplification);
         let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
-        // A leader that needs no other member may send an executed request only as part of a snapshot.
+        // If a leader needs no other member, an executed request might cross the link only inside a snapshot.
+        // `distinct_bytes` misses such requests, so the goodput serves as a lower bound.
         let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes.max(self.overload.goodput_bytes));
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
             let text =
@@ -365,8 +368,9 @@ impl World {
     }
 
     /// Adds a client's request of size `bytes` to the total if it is large, and checks that total. The limit allows a
-    /// client to try each member, and to try each again after a refusal. A request to a member without a leader does
-    /// not count: clients repeat it as long as the election takes, and the `client` oracle checks their backoff.
+    /// client to try each member, and to try each again after a refusal. A request to a member that knows no leader
+    /// does not count: clients repeat such a request as long as the election takes, and the `client` oracle checks
+    /// their backoff.
     pub(super) fn check_request(&mut self, to: NodeId, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE_BYTES && self.has_leader(to) {
             self.overload.client_bytes += bytes;
@@ -410,7 +414,7 @@ impl World {
     fn observe_queue(&mut self, queued_bytes: u64, offered_bytes: u64) {
         let (now, timeout) = (self.now(), self.timeouts(1));
         let Overload { bursts, measurement, .. } = &mut self.overload;
-        // Without a measurement, the previous sample may come from another leader.
+        // If no measurement is in progress, the previous sample may come from another leader.
         let previous_bytes = if measurement.is_some() { bursts.queued_bytes } else { 0 };
         bursts.queued_bytes = queued_bytes;
         if previous_bytes <= offered_bytes {
@@ -542,7 +546,7 @@ impl World {
 
     /// The bytes that are left to move, and the time that the bottleneck needs for them. Writes that have timed out do
     /// not count. After a crash, the executed writes count too: the quorum may need a lagging member, which must first
-    /// receive them all as entries or as a snapshot.
+    /// receive all these writes as entries or as a snapshot.
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
         let Overload { offered_bytes, ended_bytes, goodput_bytes, has_crashed, .. } = self.overload;

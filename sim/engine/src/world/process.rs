@@ -47,7 +47,7 @@ pub struct Process {
     pub turn: Option<Handle>,
     /// The scheduled timer; never later than the node's own deadline.
     pub timer: Option<(Handle, Time)>,
-    /// The effects of faults that end when the member heals.
+    /// The effects of faults. They end when the member heals, at the latest.
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart, or `None` for no restart.
@@ -57,13 +57,13 @@ pub struct Process {
     pub restart_after_stop: Option<Option<Span>>,
     /// Whether the machine has no power, in which case peers are not told of the crash. False if only the process died.
     pub is_powered_off: bool,
-    /// The rate error of its clock in parts per million.
+    /// The rate error of the member's clock in parts per million.
     pub skew: i64,
     /// For each peer, the latest incarnation that this member has seen.
     pub peer_incarnations: Vec<Incarnation>,
     /// The incarnation during which a copy of the member's data directory was taken, if there is a copy.
     pub copied_in: Option<Incarnation>,
-    /// Whether its disk is current or is an old copy.
+    /// Whether the member's disk is current or is an old copy.
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,

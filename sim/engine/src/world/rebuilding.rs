@@ -5,12 +5,13 @@
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
 //! - If the disks are undamaged and contain a phase 1 quorum, the recovery is complete.
-//! - A complete state has everything that was ever chosen, and the missing disks cannot choose anything more.
+//! - The state of a complete recovery has everything that was ever chosen, and the missing disks cannot choose anything
+//!   more.
 //! - After an operator has accepted a loss, the state still has everything that one of the disks knew to be committed.
 //!   The state ends at the first gap in the logs.
 //!
 //! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
-//! produce a state from such disks, because the state lacks whatever the members write afterwards.
+//! produce a state from such disks, because that state would lack the members' later writes.
 
 use super::{
     Phase, World,
@@ -168,8 +169,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the members without a sealed disk do not form a phase 2 quorum. A recovery may complete a
-    /// change that the ghost has not seen chosen, so only runs without changes are checked.
+    /// Checks that the members without a sealed disk do not form a phase 2 quorum. A recovery may complete a change
+    /// that the ghost has not seen chosen, so only runs without configuration changes are checked.
     fn check_missing_disks(&mut self, sealed: NodeSet) -> AuditResult {
         let has_changes = self.scenario.configurations().is_ok_and(|configurations| configurations.len() > 1);
         let epoch = self.ghost().epochs().last_range();

@@ -1,10 +1,10 @@
-//! Checks what an operator is told about a configuration change against the chosen changes that the ghost knows. Being
-//! chosen is a fact about the past, so no fault can make a correct answer wrong.
+//! Checks the answers that an operator gets about a configuration change. The ghost knows which changes are chosen. A
+//! chosen change stays chosen, so no fault can make a correct answer wrong.
 //!
 //! - A change that was refused every time never takes effect.
 //! - A change is shown as done only if its configuration is in force. If the change lists disks, the new epoch has
 //!   also chosen an entry, so that removed disks may be destroyed.
-//! - A change is shown as lost only if another change has begun its epoch.
+//! - A change is shown as lost only if a different change was chosen for the same epoch.
 
 use super::World;
 use crate::{ghost::Ghost, oracle::Oracle};

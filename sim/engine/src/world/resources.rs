@@ -151,7 +151,7 @@ impl World {
         self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
-    /// Queues a message for a member's processor. The member receives the message once it has been processed.
+    /// Queues a message for a member's processor. The node gets the message once the processing time has passed.
     #[inline]
     pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.has_limited_speed() || !self.processes[usize::from(to.0)].is_running() {
@@ -202,7 +202,8 @@ impl World {
 }
 
 /// The bytes of an operation that count against a disk's throughput. Scenarios scale rates down, but headers and
-/// identity blocks keep their real size, so writing them costs only latency, not throughput.
+/// identity blocks keep their real size. At such a rate they would take far too long, so writing them costs only
+/// latency, not throughput.
 fn disk_bytes(action: &DiskAction) -> u64 {
     match action {
         DiskAction::Write { file: FileId::Identity, .. } => 0,

@@ -1,12 +1,14 @@
 //! The oracle `rights`: the members' authorization decisions must match the [model](crate::store_model).
 //!
 //! - A write is executed only if its caller has the right at exactly that point of the log, and owns the session.
-//! - A member sends a reply, an event or a denial only if one of the states that it had during that step gives that
-//!   verdict. So a watch gets no event after its member has applied the revocation.
-//! - Only the owner of a session gets its stored replies, and only a caller with the right learns of the quota.
+//! - A member sends a reply, an event or a denial only if one of the member's states during that step justifies the
+//!   response. So a watch gets no event after its member has applied a revocation of the right.
+//! - Only the owner of a session gets its stored replies, and only an authorized caller learns that the quota is
+//!   exceeded.
 //!
-//! The model learns the owner of a session from its first write while authentication is on, and so no sooner than the
-//! members do. The sessions of gateways carry the writes of many users, and are left out.
+//! The model learns the owner of a session from the session's first write while authentication is on. So the model
+//! never knows an owner earlier than the members do. The sessions of gateways carry the writes of many users, and are
+//! left out.
 
 use super::{
     World,
@@ -28,11 +30,11 @@ use std::collections::BTreeMap;
 pub(super) struct Rights {
     /// The caller of each native connection.
     pub logins: BTreeMap<ConnectionId, Caller>,
-    /// The requests that need a right, each with the index that its member had applied when it arrived.
+    /// The requests that need a right, each with the member's applied index at the request's arrival.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
     /// The owner of each session, and the index from which that ownership is known.
     owners: BTreeMap<SessionId, (u64, Index)>,
-    /// The latest write in one of these sessions.
+    /// The latest write in a session whose owner is known.
     pub latest_owned_write: Option<WriteKey>,
 }
 

@@ -67,8 +67,8 @@ pub enum Scheduled {
         connection: ConnectionId,
         message_id: MessageId,
     },
-    /// A member learns whether the client accepts more responses. The item does not carry that information, which is
-    /// read from the client's state when the item is processed.
+    /// A member learns whether the client accepts more responses. The item does not carry the answer: the simulator
+    /// reads it from the client's state when the item is processed.
     Backpressure {
         connection: ConnectionId,
     },

@@ -11,7 +11,7 @@
 //!
 //! Then one stable member crashes. If the others contain a phase 1 and a phase 2 quorum, it never comes back; otherwise
 //! it restarts. All later client requests must succeed without that member, so the repair must not leave the only copy
-//! of any data on it.
+//! of any data on that member.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -95,7 +95,7 @@ impl World {
         None
     }
 
-    /// Whether something with this time to live must have expired by the end of the phase.
+    /// Whether a session or lease with this time to live must have expired by the end of the phase.
     fn must_expire(&self, ttl: Span) -> bool {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return false };
         ttl.times(EXPIRY_DIVISOR) <= within

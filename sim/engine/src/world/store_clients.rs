@@ -86,12 +86,13 @@ impl World {
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
             let (state, granted_lease) = (self.model_check.model.state(), lease.unwrap_or(LeaseId::NONE));
             let raises_alarms = self.scenario.workload.alarms;
-            // Only leases that expire together can reach a lowered `expired_keys`.
+            // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
             let is_single = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
-                // Below the level of stamps, members refuse these reads in the log.
+                // These reads always get a mode. Through the log, members would refuse them until the cluster has
+                // reached the level that adds stamps.
                 (requests.history_request(), mode.or(Some(ReadMode::Leader)))
             } else {
                 (if is_single { requests.single_operation() } else { requests.request() }, mode)

@@ -268,8 +268,9 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
-    // After only one restart, the simulator refuses to restore the copy, because the peers could not tell that it is
-    // old. A start from the copy would reuse an incarnation number that they have seen, but they know no higher one.
+    // After only one restart, the simulator refuses to restore the copy, because the peers could not tell that the copy
+    // is old. A start from the copy would reuse an incarnation number, but the peers notice that only if they have seen
+    // a higher number.
     let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
@@ -572,7 +573,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
 
 /// The first leader's clock runs slow and its followers' clocks run fast. That leader is partitioned off together with
 /// a reading client, while another client writes through the next leader. If the clock errors are within the lease's
-/// bound, no read is stale. If they exceed it, a read is stale and the checker finds it.
+/// bound, no read is stale. If they exceed it, a read is stale and the checker finds that read.
 #[test]
 fn lease_is_safe_only_within_its_clock_error_bound() {
     let mut first_leader_faults = String::new();

@@ -138,7 +138,7 @@ impl World {
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
     }
 
-    /// Traces the submission of any disk operation, not only of a write.
+    /// Traces the submission of a disk operation of any kind, not only of a write.
     #[cold]
     pub(super) fn trace_write(&mut self, node: NodeId, incarnation: IncarnationNumber, op: OpId, action: &DiskAction) {
         let work = match action {

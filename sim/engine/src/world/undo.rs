@@ -1,7 +1,8 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests, and the oracle `undo`.
 //!
-//! The oracle looks at the model's list of changes, not at the plan: each write of an undo must restore the state from
-//! before its revisions, of a key that nobody has changed after them. That includes attempts that arrive late.
+//! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
+//! state that the key had before the undone revisions, and the key must have no change after those revisions. This also
+//! holds for an attempt of the request that arrives late.
 
 use super::World;
 use crate::{
@@ -56,7 +57,7 @@ impl Undo {
         Some(Self { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited: 0 })
     }
 
-    /// A request that changes a key which the undo is about to write.
+    /// Builds an interfering request, which changes a key that the undo is about to write.
     fn interference(&self, random: &mut Random) -> Option<Bytes> {
         self.applier.request()?;
         let key = self.applier.steps().find(|step| step.action.writes())?.key;
@@ -66,7 +67,8 @@ impl Undo {
 }
 
 impl World {
-    /// The request with this number, if it belongs to an undo, interferes with one, or lists leases.
+    /// Draws the client's request with this number: a step of an undo, a write that interferes with an undo, or a
+    /// listing of leases. `None` if the client should send an ordinary random request.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let mut random = Random::new(self.choose, client_id, !(number as u32));
         let client = &mut self.clients[usize::from(client_id)].undo_client;
@@ -91,7 +93,7 @@ impl World {
             undo.awaited = number;
             return undo.planner.request();
         };
-        // Few requests time out, so some outcomes are ignored too.
+        // Timeouts are rare, so one outcome in six is ignored as well, to make the undo resend its request.
         if random.below(6) > 0 {
             undo.awaited = number;
         }
@@ -149,15 +151,15 @@ fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
     (!change.deleted).then_some((&change.after.value[..], change.after.metadata.lease))
 }
 
-/// Checks the request of an undo that the model has just executed. Before it, the model was at `revision`, and its
-/// history began at `oldest`.
+/// Checks the writes of an undo request that the model has just executed. Before that request, the model was at
+/// `revision`, and the store's history began at `oldest`.
 pub fn check_writes(model: &StoreModel, scope: Scope, (oldest, revision): (Revision, Revision)) -> Result<(), String> {
     for write in model.changes_in(revision.next(), Revision(u64::MAX)) {
         let earlier = model.changes_in(Revision(0), write.revision).iter();
         let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
         let last_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
         let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
-        // The store cannot know of a key that was deleted before its history begins.
+        // The store cannot know of a key that was deleted before the oldest revision in the history.
         if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
             return fail("overwrites a newer change");
         }

@@ -1,9 +1,9 @@
 //! The users of simulated clients, and their administrator. [`rights`](super::rights) checks the responses.
 //!
 //! The first client and the operator are `root`. The first client sets up users and roles, turns authentication on, and
-//! then changes them at random. Every other client is a *tenant*: it logs in as one of two users, whose rights are
-//! granted and revoked over time. Tenants also attempt administrative requests, and try to hijack other users'
-//! sessions.
+//! then changes users and roles at random. Every other client is a *tenant*: it logs in as one of two users, whose
+//! rights are granted and revoked over time. Tenants also attempt administrative requests, and try to hijack other
+//! users' sessions.
 //!
 //! The simulator performs native logins in place of the driver. Passwords are not hashed.
 
@@ -48,7 +48,8 @@ pub(super) const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
     AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
-/// The lowest tag for raw requests that bypass a tenant's client state machine, which ignores the responses.
+/// The lowest tag for raw requests, which bypass a tenant's client state machine. That state machine ignores their
+/// responses.
 const FIRST_TAG: u64 = 1 << 50;
 
 pub(super) fn user_of(client_id: u8) -> &'static str {
@@ -158,7 +159,8 @@ impl World {
     fn theft(&self, client_id: u8, random: &mut Random) -> Option<Body> {
         let key @ (session, sequence) = self.rights.latest_owned_write?;
         let write = &self.model_check.writes[&key];
-        // The copy may execute once authentication is off, so avoid writes that the history may record as "not done".
+        // The copy may execute once authentication is off. That would contradict a history that records the write as
+        // "not done", so a write is copied only if it was executed or is not in the history.
         let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);
         let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {

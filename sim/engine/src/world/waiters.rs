@@ -20,14 +20,15 @@
 //! time counts while the client uses a connection that has lost a message, because that message may have opened the
 //! watch or returned credit.
 //!
-//! A recipe without a pending request has a watch that starts at the revision after its last read. If a claim has
-//! become one of the oldest since that read, a watched key ahead of it was deleted. If an election's leader has changed
-//! since an observer's read, the watched key has changed too. Either event makes the recipe send a request.
+//! A recipe (a claim or an observer) without a pending request has a watch that starts at the revision after its last
+//! read. If a claim's key has become one of the n oldest since that read, a watched key ahead of it in the queue was
+//! deleted. If an election's leader has changed since an observer's read, the watched key has changed too. Either event
+//! makes the recipe send a request.
 //!
-//! # Why correct code never violates the rules for the leader
-//! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
-//! its disk is idle. Then it needs no other member for its next step. Only a transfer of leadership holds that step
-//! back, for at most one election timeout after an operator's request.
+//! # Why correct code never violates the rules for the leader Idle time counts only while the leader is undisturbed,
+//! its window is open, it has executed all its proposals, and its disk is idle. Then the leader needs no other member
+//! for its next step. Only a transfer of leadership holds that step back, for at most one election timeout after an
+//! operator's request.
 
 use super::{World, claims::RecipeWait, client::SimClient, network::Arrivals, watches::CONSUME_DELAY_MAX};
 use crate::{oracle::Oracle, scenario::Scenario};
@@ -53,7 +54,8 @@ pub(super) struct Waiters {
 #[derive(Clone, Debug, Default)]
 struct Path {
     disturbed_until: Time,
-    /// For each member, a connection id. The client's connections to it with a lower id may have lost a message.
+    /// For each member, a connection id. A connection from the client to that member may have lost a message if its id
+    /// is lower.
     first_intact_connection: Vec<u64>,
     waits: Vec<Wait>,
 }
@@ -215,8 +217,8 @@ impl World {
         self.report_violation(Oracle::Wakeup, text);
     }
 
-    /// The time since which a client's path has been healthy, and the revision that all members on it have executed.
-    /// The revision is absent if the client has no connection. Returns `None` if the path is not healthy now.
+    /// The time since which a client's path has been healthy, and the revision that all members on the path have
+    /// executed. The revision is absent if the client has no connection. Returns `None` if the path is not healthy now.
     fn path_health(&self, client: &SimClient, path: &Path) -> Option<(Time, Option<Revision>)> {
         if client.paused || client.endpoints.iter().any(|endpoint| endpoint.is_connecting) {
             return None;

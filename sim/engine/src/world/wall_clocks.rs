@@ -1,4 +1,4 @@
-//! The members' wall clocks, and the check that a batch carries the time of its leader.
+//! The members' wall clocks, and the check that a batch carries the time of day of its leader.
 
 use super::World;
 use crate::choice::Stream;
@@ -10,7 +10,8 @@ const START: Span = Span::secs(1_800_000_000);
 const JUMP_PERIOD: Span = Span::millis(300);
 
 impl World {
-    /// Nanoseconds since 1970. The error is mostly small, because one that is far ahead stops the time of the store.
+    /// A member's wall clock, in nanoseconds since 1970. The error is usually small, because the store's time of day
+    /// never goes back: after a reading that is far ahead, that time stands still.
     pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
         let draw = |high, salt| {
             self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / JUMP_PERIOD.0, salt])
@@ -19,7 +20,7 @@ impl World {
         START.0 + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
     }
 
-    /// Records the clock of a leader for each batch that it is the first to propose.
+    /// Records the clock of a leader for each batch that no leader has proposed before.
     pub(super) fn record_proposal_times(&mut self, unix_ns: u64, outputs: &[Output]) {
         for output in outputs {
             if let Output::Note(Note::Proposed { digest, .. }) = output {
@@ -28,10 +29,10 @@ impl World {
         }
     }
 
-    /// The time of day of an executed client batch. `timed` is that batch, if it has one.
+    /// The time of day of an executed client batch. `timed` is that batch, if it carries a time of day.
     pub(super) fn check_time_of_day(&self, digest: Digest, timed: Option<&Batch>) -> Result<UnixTime, String> {
         let time = timed.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
-        // Such clusters may be below the level of stamps.
+        // A cluster with upgrades, or a restored one, may not have reached the level that adds stamps.
         let is_excused = timed.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
         match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !is_excused) {
             Some(clock) => {

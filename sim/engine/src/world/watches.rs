@@ -27,7 +27,8 @@ use std::collections::BTreeMap;
 /// The longest time that a client takes to consume an answer.
 pub(super) const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
-/// How far the changes of the model have been passed on to the checks of claims and of the clients' history.
+/// A cursor into the model's changes. Earlier changes have been passed on to the check of claims and to the check of
+/// the clients' history.
 #[derive(Debug)]
 pub struct ChangeLog {
     /// The first revision that is not recorded yet.
@@ -190,8 +191,8 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted, or if it
-    /// is a denial, which the oracle `rights` checks. The client then restarts the watch.
+    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted, or if the
+    /// refusal is a denial, which the oracle `rights` checks. The client then restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;

@@ -1,4 +1,5 @@
-//! Executes the actions of a model on a finite state, so that the guards which are proved also judge real runs.
+//! Executes the actions of a model on a finite state, so that simulated runs are checked against the same guards that
+//! the proof uses.
 //!
 //! Each relation of the state is a sorted table, and [`plan`] turns each guard into nested scans of these tables. The
 //! caller supplies the values of the sorts and the meaning of the fixed symbols. Ghost relations are left out.
@@ -53,8 +54,9 @@ impl<'p> State<'p> {
         Self { program, tables, variables: vec![0; program.model().variables.len()], changes: Vec::new() }
     }
 
-    /// Performs the action with this position among the signatures. If its guards do not hold, the state stays as it
-    /// is, and the error names the first guard that cannot hold together with the earlier ones.
+    /// Performs an action. `action` is its position in the signatures given to [`Program::new`]. If the action's guards
+    /// do not hold, the state is unchanged, and the error names the first guard that cannot hold together with the
+    /// earlier ones.
     pub fn step(&mut self, fixed: &dyn Interpretation, action: usize, arguments: &[Value]) -> Result<(), &'p str> {
         let plan = &self.program.actions[action];
         assert_eq!(arguments.len(), plan.given.len(), "the arguments of {}", plan.name);
@@ -98,7 +100,7 @@ struct Search<'s> {
 }
 
 impl Search<'_> {
-    /// Whether the query has a solution. If so, the variables hold it.
+    /// Whether the query has a solution. If so, the variables hold that solution.
     fn finds(&mut self, query: &Query) -> bool {
         match query {
             Query::Stored(relation, arguments) => self.tables[*relation][0].contains(&self.row(arguments)),
@@ -119,7 +121,7 @@ impl Search<'_> {
         }
     }
 
-    /// Begins with the highest row, because most steps concern the latest views and indexes.
+    /// Scans from the highest row down, because most steps concern the latest views and indexes.
     fn scan(&mut self, Scan { relation, table, key, at_least, variables }: &Scan, rest: &Query) -> bool {
         let mut first = self.row(key);
         let last = padded(first.into_iter().take(key.len()), Value::MAX);

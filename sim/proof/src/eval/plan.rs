@@ -1,8 +1,8 @@
 //! Compiles guards and updates to queries, as a database plans a join.
 //!
-//! Every formula becomes a search for values that satisfy a list of conditions: `forall` searches a counterexample. A
-//! condition is tested as soon as its variables have values. A variable takes its values from a relation that must hold
-//! for it, or else from its whole sort.
+//! Every formula becomes a search for values that satisfy a list of conditions: `forall` searches for a counterexample.
+//! A condition is tested as soon as its variables have values. A variable takes its values from the rows of a relation
+//! that a condition requires to hold. Without such a relation, the variable ranges over its whole sort.
 
 use super::ARITY_MAX;
 use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, Update, VariableId};
@@ -21,7 +21,8 @@ pub(super) struct ActionPlan {
     pub name: String,
     /// The parameters that the caller supplies.
     pub given: Vec<VariableId>,
-    /// The query of each guard includes the earlier guards, because they share the open parameters.
+    /// The query of each guard includes the earlier guards, because all guards must hold for the same values of the
+    /// open parameters.
     pub guards: Vec<(String, Query)>,
     pub updates: Vec<Query>,
 }
@@ -34,9 +35,9 @@ pub(super) enum Query {
     Less(Term, Term),
     Not(Box<Query>),
     All(Vec<Query>),
-    /// Succeeds if the inner query does for some row.
+    /// Succeeds if the inner query succeeds for some row.
     Scan(Scan, Box<Query>),
-    /// Succeeds if the inner query does for some value of the sort.
+    /// Succeeds if the inner query succeeds for some value of the sort.
     Enumerate(VariableId, SortId, Box<Query>),
     /// Records a change and fails, so that the search visits every solution.
     Change {
@@ -49,7 +50,7 @@ pub(super) enum Query {
 #[derive(Debug)]
 pub(super) struct Scan {
     pub relation: SymbolId,
-    /// The position of the column order, which is `key` followed by `variables`.
+    /// Which of the relation's tables to scan. That table has the columns of `key` first, then those of `variables`.
     pub table: usize,
     pub key: Vec<Term>,
     /// A lower bound of the first variable.
@@ -59,7 +60,7 @@ pub(super) struct Scan {
 
 impl Program {
     /// Each action needs one signature with the names of its parameters, such as `pick(v, i, _, b)`. A parameter
-    /// written as `_` is *open*: a step searches a value for which the guards hold.
+    /// written as `_` is *open*: a step searches for a value for which the guards hold.
     pub fn new(model: Model, signatures: &[&str]) -> Result<Self, String> {
         if let Some(symbol) = model.symbols.iter().find(|symbol| symbol.parameters.len() > ARITY_MAX) {
             return Err(format!("`{}` has more than {ARITY_MAX} parameters", symbol.name));
@@ -127,7 +128,7 @@ impl Planner<'_> {
         self.search(variables.clone(), conditions, Some(change))
     }
 
-    /// A search for values of `unbound` that satisfy the conditions, and then `last`.
+    /// A query that searches for values of `unbound` that satisfy the conditions, and runs `last` for each solution.
     fn search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
         let (waiting, ready): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|(it, _)| mentions(it, &unbound));
         let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.test(condition)).collect();
@@ -135,7 +136,7 @@ impl Planner<'_> {
         if queries.len() == 1 { queries.remove(0) } else { Query::All(queries) }
     }
 
-    /// Chooses the source of the next values, and continues the search.
+    /// Chooses where the next unbound variables get their values from, and plans the rest of the search.
     fn bind(&mut self, mut unbound: Vec<VariableId>, mut conditions: Vec<Condition>, last: Option<Query>) -> Query {
         for position in 0..conditions.len() {
             if let Some(mut scan) = self.scan(conditions[position], &unbound) {
@@ -144,7 +145,9 @@ impl Planner<'_> {
                 unbound.retain(|variable| !scan.variables.contains(variable));
                 return Query::Scan(scan, Box::new(self.search(unbound, conditions, last)));
             }
-            // The relation may be inside a quantifier. Two uses of one definition share variables, so they stay apart.
+            // A relation to scan may be inside an `exists`, so the quantifier's variables join this search. That is
+            // skipped if another condition mentions them: two uses of one definition share variable ids, but may need
+            // different values.
             if let (Formula::Exists(variables, body), true) = conditions[position]
                 && conditions.iter().filter(|(formula, _)| mentions(formula, variables)).count() == 1
                 && mentions(body, variables)
@@ -159,7 +162,8 @@ impl Planner<'_> {
         Query::Enumerate(variable, sort, Box::new(self.search(unbound, conditions, last)))
     }
 
-    /// Possible for a relation of the state in which each unbound variable is exactly one argument.
+    /// Plans a scan for a condition. That is possible if the condition requires a relation of the state to hold, and
+    /// each unbound variable in the condition occurs exactly once, as a whole argument.
     fn scan(&mut self, condition: Condition, unbound: &[VariableId]) -> Option<Scan> {
         let (&Formula::Holds(relation, ref arguments), true) = condition else { return None };
         if !self.model.symbols[relation].is_state {

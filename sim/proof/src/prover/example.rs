@@ -1,4 +1,4 @@
-//! Finds small examples, and tells them in words.
+//! Finds small examples, and describes them in words.
 //!
 //! An example begins in a state that satisfies all invariants. That state need not be reachable.
 
@@ -21,7 +21,7 @@ pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Opti
     for sizes in &model.example_sizes {
         let grounding = question(model, sizes, state, goals);
         let mut solver = Solver::start()?;
-        // This logic selects the SAT solver.
+        // The logic `QF_FD` makes z3 use its SAT solver.
         solver.tell(&format!("(set-logic QF_FD) {}", grounding.text))?;
         if solver.is_satisfiable()? {
             let solution = Solution { model, truths: minimize(model, &grounding, &mut solver)?, grounding };
@@ -36,7 +36,7 @@ fn is_broken(goal: &Named) -> String {
     format!("broken.{}", goal.name)
 }
 
-/// The variables of which a goal speaks, and what it says about them.
+/// Splits a goal into the variables of its outer `forall`, if any, and its body.
 fn opened(goal: &Named) -> (&[VariableId], &Formula) {
     if let Formula::Forall(variables, body) = &goal.formula { (variables, body) } else { (&[], &goal.formula) }
 }
@@ -67,7 +67,7 @@ fn question<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named
     grounding
 }
 
-/// The true propositions of a solution from which no facts can be left out.
+/// Finds a minimal solution, so that no solution has a strict subset of its facts. Returns its true propositions.
 fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result<BTreeSet<String>, String> {
     let relations = model.symbols.iter().enumerate().filter(|(_, symbol)| symbol.result.is_none());
     let mut facts: Vec<String> = relations
@@ -125,7 +125,8 @@ impl Solution<'_> {
         parts.map(|(title, lines)| format!("  {title:8}{}\n", lines.join("\n          "))).collect()
     }
 
-    /// Whether the symbol is a fixed relation between numbers, or a constant number. A reader knows these.
+    /// Whether the symbol is a fixed relation between numbers, or a constant number. Examples omit such symbols,
+    /// because their meaning is obvious.
     fn is_arithmetic(&self, symbol: &Symbol) -> bool {
         let mut sorts = symbol.parameters.iter().map(|it| self.model.variables[*it].sort).chain(symbol.result);
         let is_function = symbol.result.is_some() && !symbol.parameters.is_empty();

@@ -1,7 +1,8 @@
-//! Keeps questions decidable, as in *Paxos Made EPR* (Padon, Losa, Sagiv and Shoham, 2017).
+//! Keeps the questions to the solver decidable, as in *Paxos Made EPR* (Padon, Losa, Sagiv and Shoham, 2017).
 //!
-//! A function leads from the sorts of its arguments to that of its result. So does "for all x there is a y". If these
-//! edges form no cycle, a question has finitely many terms, and the solver's search ends.
+//! The check builds a graph of sorts. A function adds an edge from the sort of each argument to the sort of the result.
+//! "For all x there is a y" adds an edge from the sort of x to the sort of y. If the edges form no cycle, a question
+//! has finitely many ground terms, and the solver's search ends.
 
 use super::smt::State;
 use crate::model::{Formula, Model, SortId, Term, VariableId};
@@ -12,7 +13,7 @@ pub struct SortGraph<'a> {
     edges: BTreeSet<(SortId, SortId)>,
 }
 
-/// Whether assuming `formula` adds no edge.
+/// Whether `formula`, as an assumption, adds no edge to the graph of sorts.
 pub fn is_universal(model: &Model, formula: &Formula) -> bool {
     let mut graph = SortGraph { model, edges: BTreeSet::new() };
     graph.add(formula, true, State::Current, &[]);
@@ -27,7 +28,7 @@ impl<'a> SortGraph<'a> {
         Self { model, edges: edges.collect() }
     }
 
-    /// Adds the claim that `formula` has the truth value `holds`, for all values of `outer`.
+    /// Adds the edges for the claim that `formula` has the truth value `holds`, for all values of `outer`.
     pub fn add(&mut self, formula: &Formula, holds: bool, state: State, outer: &[VariableId]) {
         match formula {
             Formula::Holds(relation, arguments) => {

@@ -1,4 +1,5 @@
-//! Translates the model to propositional logic, for sorts of a few values. Only examples need this.
+//! Translates the model to propositional logic, for sorts with only a few values. Only the search for examples needs
+//! this translation.
 
 use super::smt::{State, apply};
 use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, VariableId};
@@ -36,7 +37,7 @@ pub fn fact(symbol: SymbolId, tuple: &[usize]) -> String {
     tuple.iter().fold(format!("f{symbol}"), |name, value| format!("{name}.{value}"))
 }
 
-/// The same proposition after the action.
+/// Like [`fact`], but for the state after the action.
 pub fn later_fact(symbol: SymbolId, tuple: &[usize]) -> String {
     format!("after.{}", fact(symbol, tuple))
 }
@@ -46,11 +47,11 @@ pub fn choice(variable: VariableId, value: usize) -> String {
     format!("x{variable}.{value}")
 }
 
-/// The values of a sort are the numbers below its size, in their order.
+/// A translation for given sizes of the sorts. The values of a sort of size n are `0..n`, in numeric order.
 pub struct Grounding<'a> {
     model: &'a Model,
     sizes: Vec<usize>,
-    /// The solver chooses the variables that have no value here.
+    /// The current value of each quantified variable. The solver chooses the values of variables that are `None` here.
     values: Vec<Option<usize>>,
     /// The commands for the solver.
     pub text: String,

@@ -15,7 +15,7 @@ pub struct Obligation<'a> {
     pub state: State<'a>,
 }
 
-/// If all of these hold, the theorems hold in every reachable state.
+/// The proof obligations of a model. If all of them hold, the theorems hold in every reachable state.
 pub fn obligations(model: &Model) -> Result<Vec<Obligation<'_>>, String> {
     let mut all = Vec::new();
     for goal in &model.invariants {

@@ -46,7 +46,7 @@ pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
         let Some((broken, words)) = example.and_then(|example| Some((example.broken?, example.words))) else {
             return Err(format!("without {name}, there is no small counterexample. Is the guard needed?"));
         };
-        // Proofs and examples have separate translations, so each checks the other.
+        // Proofs and examples have separate translations, so each translation checks the other.
         if Obligation::new(model, &model.lemmas, broken, State::After(&action))?.holds()? {
             return Err(format!("without {name}, the proof succeeds despite this counterexample:\n{words}"));
         }
@@ -69,7 +69,8 @@ fn full_name(action: &Action, guard: &Named) -> String {
     format!("{}.{}", action.name, guard.name)
 }
 
-/// The results in the order of the items, or all different errors.
+/// Runs `job` on each item. Returns the results in the order of the items, or else the error messages, without
+/// consecutive duplicates.
 fn in_parallel<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> Result<R, String> + Sync) -> Result<Vec<R>, String> {
     let share = items.len().div_ceil(thread::available_parallelism().map_or(1, NonZero::get)).max(1);
     let results: Vec<_> = thread::scope(|scope| {

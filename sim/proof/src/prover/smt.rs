@@ -8,7 +8,7 @@ pub fn apply(head: &str, parts: impl IntoIterator<Item = String>) -> String {
     if parts.is_empty() { head.to_owned() } else { format!("({head} {})", parts.join(" ")) }
 }
 
-/// The state of which a formula speaks.
+/// The state in which a formula is evaluated.
 #[derive(Clone, Copy)]
 pub enum State<'a> {
     Initial,
@@ -16,7 +16,8 @@ pub enum State<'a> {
     After(&'a Action),
 }
 
-/// Each kind of name has a prefix, so that none collides with another or with a word of SMT-LIB.
+/// The translation of a model. Each kind of name gets its own prefix, so that no name collides with another name or
+/// with a keyword of SMT-LIB.
 #[derive(Clone, Copy)]
 pub struct Smt<'a>(pub &'a Model);
 

@@ -6,7 +6,8 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-/// The work that one question may take, in the solver's own units. Unlike a timeout, it ignores the machine's load.
+/// The work that one question may take, in the solver's own units. Unlike a timeout, this limit does not depend on the
+/// machine's load.
 const WORK_MAX: u64 = 100_000_000;
 
 const MISSING: &str = "the solver z3 is not in PATH. On Debian: `sudo apt-get install z3`. Elsewhere: \
@@ -48,7 +49,7 @@ impl Solver {
         Err(format!("z3 has stopped: {answer}"))
     }
 
-    /// It is an error if the solver gives up.
+    /// Whether the assertions so far are satisfiable. Returns an error if the solver gives up.
     pub fn is_satisfiable(&mut self) -> Result<bool, String> {
         match self.ask(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?.as_str() {
             "sat" => Ok(true),
@@ -57,7 +58,7 @@ impl Solver {
         }
     }
 
-    /// Those of the Boolean constants `names` that are true in the last solution.
+    /// The Boolean constants among `names` that are true in the last solution.
     pub fn true_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
         let answer = self.ask(&format!("(get-value ({}))", names.join(" ")))?;
         Ok(answer.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())

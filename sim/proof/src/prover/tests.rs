@@ -1,4 +1,4 @@
-//! What can be tested without the solver. `sim/proof/check` itself shows that a proof can fail.
+//! Tests that need no solver. `sim/proof/check` itself shows that a proof can fail.
 
 use super::*;
 use crate::{PROTOCOL, parser::parse};

@@ -2,10 +2,11 @@
 //! clock jumps, and the history is compacted. Tasks are delayed, fail before or after they take effect, and outlive
 //! their follower. The guarantees of `docs/backup.md`:
 //!
-//! - The state of a moment is either refused, or has exactly the keys, leases, users, times and authors of that moment.
-//!   That also holds without one of the objects. A damaged segment is refused.
-//! - Once the faults end, the archive reaches the newest state, and the cluster knows that.
-//! - Unless the follower was outrun, no moment is refused between the first base, or `keep_for` ago, and the end.
+//! - A restore to a given moment is either refused, or yields exactly the keys, leases, users, times and authors of
+//!   that moment. That also holds if one object of the archive is missing. A damaged segment is refused.
+//! - Once the faults end, the archive reaches the newest state, and the follower reports that to the cluster.
+//! - Unless compaction has outrun the follower, every moment from the first base to the end of the archive can be
+//!   restored, except for moments older than `keep_for`.
 
 use super::{
     Drill, configuration_of, durable_options, encode,
@@ -72,7 +73,7 @@ struct Run<'a> {
     orphans: Vec<Task>,
     /// The content of each object, and for a base its log index.
     objects: BTreeMap<Object, (Bytes, Index)>,
-    /// The last state with each time of day.
+    /// For each time of day, the last state that the store had at that time.
     truth: BTreeMap<UnixTime, Truth>,
     first_base: Option<Point>,
     was_outrun: bool,
@@ -97,7 +98,7 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     run.drill.audit()
 }
 
-/// Formats the disks with a state that has a user, because a new cluster would need an upgrade for that.
+/// Formats the disks with a state that has a user, because a new cluster would need an upgrade before it could add one.
 fn restore_with_user(drill: &mut Drill, mut store: Store) {
     store.set_level(INSIGHT_LEVEL);
     store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns));
@@ -173,7 +174,8 @@ impl<'a> Run<'a> {
         self.random.below(count) == 0
     }
 
-    /// The clock changes only between two steps, so the end of a step has the last state of its time.
+    /// The clock changes only between two steps, so the state at the end of a step is the last one so far with the
+    /// store's current time of day.
     fn step(&mut self, has_faults: bool) -> AuditResult {
         let change = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
         self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(change * STEP.0.cast_signed());
@@ -238,7 +240,7 @@ impl<'a> Run<'a> {
         let operations = match self.random.below(16) {
             0 => vec![delete],
             1 => vec![Operation::AllowRewrites, put, delete, put],
-            // It is rolled back if the keys are equal.
+            // This request is rolled back if the two keys are equal.
             2 | 3 => vec![put, Operation::Increment { key: other, by: 1 }],
             4 | 5 => vec![Operation::Grant { lease: LeaseId::NONE, ttl: STEP.times(self.random.below(50)) }],
             6 => vec![Operation::Refresh { leases: List::new(&refreshed) }],
@@ -277,7 +279,7 @@ impl<'a> Run<'a> {
         Ok(done)
     }
 
-    /// Reads go to any member, because all must have the same stream.
+    /// Reads go to any member, because all members must serve the same stream of changes.
     fn ask(&mut self, request: BackupRequest) -> Result<Option<Bytes>, Inconsistency> {
         let operation = Operation::Backup(request);
         let payload = encode(&[operation]);
@@ -301,7 +303,7 @@ impl<'a> Run<'a> {
 
     // ---- Checks.
 
-    /// `None` if an object is refused.
+    /// The state that the plan's base and segments produce. `None` if one of these objects is refused.
     fn replay(&self, plan: &Plan) -> Option<Machine<Store>> {
         let (content, index) = &self.objects[&Object::Base(plan.base)];
         let mut restorer = Restorer::begin_foreign(Machine::new(Store::default(), Span::FOREVER));
@@ -333,7 +335,7 @@ impl<'a> Run<'a> {
                 let found = Truth::of(state.service());
                 match until {
                     Until::Time(_) => audit::compare("state from an archive", &found, truth)?,
-                    // Leases and users change within a revision.
+                    // Leases and users can change without a new revision, so only the keys are compared.
                     Until::Revision(_) => {
                         audit::compare("keys from an archive", &found.contents.entries, &truth.contents.entries)?
                     }

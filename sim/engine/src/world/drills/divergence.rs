@@ -1,6 +1,6 @@
-//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the index
-//! reaches a multiple of 64, whatever the quorum system, and no other member stops. In a cluster of two the leader
-//! stops, because nothing shows which state is right.
+//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the log
+//! index reaches the next multiple of 64, whatever the quorum system, and no other member stops. In a cluster of two
+//! the leader stops, because nothing shows which state is right.
 
 use super::{Drill, MEMBERS_MAX, configuration_of, encode};
 use crate::{
@@ -57,7 +57,8 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
     if is_absent {
         drill.cluster.stop(absent_member);
     }
-    // The members agree at an earlier comparison, which must not count for a later one.
+    // These writes may cause a comparison at which all states agree. That agreement must not count for a later
+    // comparison.
     for _ in 0..random.below(2 * INDEXES_PER_COMPARISON) {
         drill.write(&[Operation::put(b"other", b"value")])?;
     }

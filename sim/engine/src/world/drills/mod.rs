@@ -1,4 +1,5 @@
-//! Drills: scripted tests on a separate small cluster, which follow some runs. Their right result is known exactly.
+//! Drills: scripted tests that take place after some runs, on a separate small cluster. The right result of a drill is
+//! known exactly.
 //!
 //! The oracles of a run assume one cluster, whose members have correct states and durable disks, and whose operator
 //! requests only safe changes. Most drills break one of these assumptions. A drill's cluster has instant disks and
@@ -36,7 +37,7 @@ use iosdb_core::{
 use iosdb_store::Operation;
 use std::collections::BTreeSet;
 
-/// Probabilities, per million, of the drills. A restore needs a run that has produced a backup.
+/// Probabilities, per million, of the drills. The restore drill also needs a backup from the run.
 const RESTORE_PPM: u32 = 100_000;
 const CHANGE_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
@@ -45,7 +46,7 @@ const ARCHIVE_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
-/// The poll interval and the timeout, in election timeouts, while a drill waits for a leader.
+/// How often a drill polls while it waits for a leader, and after how many election timeouts it gives up.
 const POLL_INTERVAL: Span = Span::millis(10);
 const ELECTION_TIMEOUTS_MAX: u64 = 40;
 

@@ -1,5 +1,5 @@
-//! Clients send requests to the members of a cluster without faults. In a run, retries and fallbacks hide a member that
-//! serves nobody, or serves only slowly. Here no request is retried. The guarantees:
+//! Clients send requests to the members of a cluster without faults. In an ordinary run, retries and fallbacks hide a
+//! member that serves nobody, or serves only slowly. Here no request is retried. The guarantees:
 //!
 //! - A member that waits for the bootstrap reports the role `Bootstrapping`, and refuses commands.
 //! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.

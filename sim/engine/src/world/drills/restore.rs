@@ -1,12 +1,14 @@
-//! A new cluster is restored from a backup of the run. Its client writes, takes a backup, and writes more.
-//! That backup is restored twice, and the same client returns each time. The guarantees of `docs/backup.md`:
+//! A new cluster is restored from a backup of the run. A client of that cluster writes, takes a second backup, and
+//! writes more. The second backup is restored twice, and each time the client of the previous cluster returns. The
+//! guarantees of `docs/backup.md`:
 //!
 //! - A backup has no overwritten value, neither in the history nor in a cached reply.
 //! - Members with different states form no cluster, and no member serves a read before the cluster has started.
 //! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
 //! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
 //! - Users, passwords, roles and the owners of leases match the backup.
-//! - Revisions, lease ids and session ids are above all that were issued before, even after the backup.
+//! - Revisions, lease ids and session ids are above all that earlier clusters have issued, including those issued after
+//!   the backup was taken.
 //! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
 
 use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
@@ -62,7 +64,8 @@ struct OldClient {
 }
 
 impl Backup {
-    /// A backup with this state, which must have the keys and leases of `original`. `None` for another service.
+    /// A backup with this state, which must have the keys and leases of `original`. `None` if the service is not the
+    /// store.
     pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
         Some(Self { state, contents: Contents::of(original.service().store()?) })
     }
@@ -191,8 +194,8 @@ fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Ra
     let mut format = |drill: &mut Drill, id: NodeId, leases| {
         let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
         let restoration = restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?;
-        // A remembered old view stops log time only if the first new view has the same number. That case is rare, so
-        // the drill checks the filter directly.
+        // If the stamp filter still held a view of the old cluster, log time would stop only if the first new view had
+        // the same number. That case is rare, so the drill checks the filter directly.
         audit::compare("stamp filter of a restored state", restoration.state().counting(), StampFilter::ZERO)?;
         drill.cluster.stop(id);
         drill.cluster.replace_disk(id, restoration);
@@ -215,7 +218,7 @@ fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Ra
     }
     let revision = drill.leader()?.status().revision;
     if random.below(2) == 0 {
-        // The start must not depend on the clocks after a restart.
+        // A restart at a later time of day must not change the revision at which the cluster has started.
         members.iter().for_each(|id| drill.cluster.stop(id));
         drill.unix_ns += 1_000_000_000;
         drill.start_all()?;
@@ -325,8 +328,8 @@ fn write_and_back_up(drill: &mut Drill, contents: &mut Contents) -> Result<Backu
     backup.check().map(|()| backup)
 }
 
-/// Issues more revisions and a lease id, which no later cluster may repeat. Checks that the restored entries have
-/// become history.
+/// Issues more revisions and a lease id, which no later cluster may repeat. Checks that overwritten entries can still
+/// be read at their old revision.
 fn write_after_backup(drill: &mut Drill, contents: &mut Contents, old_client: &mut OldClient) -> AuditResult {
     let (revision, before) = (store_of(drill)?.revision(), contents.entries.clone());
     let lease = grant(drill, contents, TTL_MIN)?;

@@ -46,7 +46,7 @@ pub(super) type Verdict = Result<(), String>;
 /// Why a call has no reply.
 #[derive(Clone, Debug)]
 pub(super) enum Failure {
-    /// The cluster is not able to serve the call now, or denies the caller. It has not executed the call.
+    /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
     Refused(String),
     /// The call has timed out or lost its connection, or its stream has ended.
     Unknown(String),
@@ -441,8 +441,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether the gateway's member knew a leader throughout the call. When it knows none, some methods read local
-    /// state.
+    /// Whether the gateway's member knew a leader throughout the call. While a member knows no leader, some methods
+    /// read its local state.
     pub(super) fn had_leader(&self, context: &Context) -> bool {
         self.etcd.leaderless_at.get(&context.node).is_none_or(|at| *at < context.began_at)
     }

@@ -28,7 +28,7 @@ pub(super) struct Connection {
     member_end: MemberEnd,
     /// The segments in flight to the client (index 0) and to the member (index 1). An empty segment ends the stream.
     in_flight: [VecDeque<Bytes>; 2],
-    /// For each direction: whether it carries no more segments, because the sender has closed it or one was lost.
+    /// For each direction: whether it carries no more segments, because the sender has closed it or a segment was lost.
     is_cut: [bool; 2],
     /// The bytes that the client has not read yet.
     pub received: Vec<u8>,
@@ -71,7 +71,8 @@ impl World {
         connection
     }
 
-    /// The applied index of the process that serves a connection. After a restart, the member's index may be lower.
+    /// The applied index of the process that serves a connection. Zero unless the member's end is open, because the
+    /// member may restart with a lower index before it serves the connection.
     pub(super) fn applied_behind(&self, connection: usize) -> Index {
         let Connection { node, member_end, .. } = self.etcd.connections[connection];
         if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }

@@ -91,7 +91,7 @@ impl World {
         self.etcd.compacted = self.etcd.compacted.max(member.oldest_revision.0.cast_signed());
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
-        // The gateway passes only one kind of request to its driver: the health service's readiness check.
+        // The gateway passes only one kind of HTTP request to its driver: the health service's readiness check.
         for request in gateway.take_requests() {
             let response = http::Response::builder().status(if has_leader { 200 } else { 503 });
             gateway.respond_to(request.id, response.body(Bytes::new()).expect("the status is valid"));

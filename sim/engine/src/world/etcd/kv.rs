@@ -4,8 +4,8 @@
 //! - If the reply reports a change, it must match the model's reply in the state at R - 1. The store's changes at R
 //!   must be exactly the model's.
 //! - Any other reply must match the model's reply in the state at R.
-//! - In both cases, the state must include every revision executed before the call began, because the log is executed
-//!   in order.
+//! - In both cases, that state must include every revision that any member had executed before the call began. The log
+//!   is executed in order, so a later call cannot take effect before those revisions.
 
 use super::{
     calls::{CALL_ENDED, Context, Failure, Method, TOO_LARGE, Verdict, brief},
@@ -47,7 +47,7 @@ pub(super) struct RequestGenerator<'a> {
     pub compacted: i64,
     value: Bytes,
     lease: i64,
-    /// The keys that no part of the request writes so far. etcd refuses a transaction that writes a key twice.
+    /// The keys that the request does not write yet. etcd refuses a transaction that writes a key twice.
     unwritten: Vec<u64>,
 }
 
@@ -354,7 +354,8 @@ impl World {
     /// An error carries no revision, so the check accepts an error whose cause existed at any time during the call.
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
-        // A range of the current state survives a compaction, but not a snapshot that replaces the member's history.
+        // A read of the current revision survives a compaction. But it can fail as compacted if the member installs a
+        // snapshot, which replaces the member's history.
         let has_installed = self.outcome.counters.get(Counter::Installs) > 0;
         let read_revision = |requested| match requested {
             1.. => requested,

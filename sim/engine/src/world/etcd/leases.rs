@@ -3,8 +3,8 @@
 //! A client gets a lease, and uses it for at most one lock or campaign. The checks are:
 //! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
 //!   was sent. After an acknowledged revocation, the lease and its keys are gone.
-//! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest of its queue. The key stays
-//!   until its client releases it or its lease may have expired. So no two clients hold a lock at once.
+//! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest of its queue. The key must
+//!   stay until the client releases it, or until the lease may have expired. So no two clients hold a lock at once.
 //! - `Leader` and `Observe` report the oldest key at their revision, and only that key's creator can `Proclaim`.
 //! - In the liveness phase nobody refreshes a lease, so every call that waits for a lock must end.
 

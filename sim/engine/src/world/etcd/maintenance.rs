@@ -1,7 +1,7 @@
 //! Random calls of the services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
 //!
-//! Only a scenario's plan changes the membership. So a random call for a change names an unknown member, and must be
-//! refused.
+//! Only a scenario's plan changes the membership. So a random call that asks for a membership change names an unknown
+//! member, and must be refused.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -120,7 +120,8 @@ impl World {
         true
     }
 
-    /// Checks that the reply to a change shows the change, and that its voters are the members of a chosen epoch.
+    /// Checks that the reply to a change shows the change, and that the voters in the reply are the members of a chosen
+    /// epoch.
     fn check_changed_members(&mut self, members: &[Member], node: NodeId, is_voter: bool) -> Verdict {
         let voters = members.iter().filter(|member| !member.is_learner);
         let voters: Vec<NodeId> = voters.map(|member| NodeId((member.id - 1) as u8)).collect();

@@ -1,12 +1,12 @@
 //! Clients that speak etcd's protocol, and the real gateway on each member.
 //!
 //! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. An etcd client is a part of a
-//! simulated client, so the two share pauses, crashes and links. An etcd client's workload operations go into
-//! the same history as those of native clients. All its other calls write only keys under `etcd/`.
+//! simulated client, so the two share pauses, crashes and links. An etcd client's workload operations go into the same
+//! history as those of native clients. All other calls of an etcd client write only keys under `etcd/`.
 //!
 //! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once.
-//! Its contents must match a naive model of etcd at that revision. Unless the call allows a stale reply, the revision
-//! must be at least the one that was current when the call began.
+//! The reply's contents must match a naive model of etcd at that revision. Unless the call allows a stale reply, the
+//! revision must be at least the one that was current when the call began.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -57,7 +57,7 @@ pub(super) struct Etcd {
     connections: Vec<connections::Connection>,
     clients: Vec<calls::EtcdClient>,
     revisions: model::Revisions,
-    /// The highest revision up to which any gateway has seen its member's store compacted.
+    /// The highest compaction revision that any gateway has seen at its member.
     compacted: i64,
     /// When each gateway last saw its member without a leader.
     leaderless_at: BTreeMap<NodeId, Time>,
@@ -203,9 +203,9 @@ impl World {
         }
     }
 
-    /// The additional time that etcd clients get in the liveness phase. A gateway's timeout does not depend on the
-    /// scenario. A call may wait for that timeout if the call uses a session or a leader from before the cluster
-    /// healed. The call's retry may wait as long again, because one more member crashes in that phase.
+    /// The additional time that etcd clients get in the liveness phase. A gateway has a fixed request timeout, whatever
+    /// the scenario. A call may wait for that whole timeout if the call uses a session or a leader from before the
+    /// cluster healed. The call's retry may wait as long again, because one more member crashes in that phase.
     pub(super) fn etcd_recovery_time(&self) -> Span {
         if self.etcd.clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
     }

@@ -189,8 +189,8 @@ impl<'a> Execution<'a> {
     }
 
     /// Every compare, even in a nested transaction, sees the state before the request. If the range has no entries, a
-    /// compare of the value fails, and a compare of any other field takes that field as 0. With an unknown target
-    /// the two sides count as equal, and an unknown relation holds.
+    /// compare of the value fails, and a compare of any other field takes that field as 0. If `target` is an unknown
+    /// enum value, the two sides count as equal. If `result` is one, the compare holds.
     fn holds(&self, compare: &Compare) -> bool {
         let target = compare.target_union.as_ref().expect("simulated clients give an operand");
         let holds_for = |entry: &KeyValue| {

@@ -124,7 +124,7 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
 impl World {
     /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
     /// send it instead. For example, if the leader in the liveness phase is not a stable member, only a native client
-    /// is sure to reach it.
+    /// is sure to reach that leader.
     pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
         let OperationRecord { client, origin, .. } = self.records[position];
         let timeout = match origin {

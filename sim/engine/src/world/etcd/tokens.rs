@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Checks the reply to a call of a tenant, or its failure. The tenant then logs in if it has to.
+    /// Checks the success or the failure of a tenant's call. The tenant then logs in if it needs a new token.
     pub(super) fn check_etcd_rights(&mut self, context: &Context, failure: Option<&Failure>) -> Verdict {
         let (client, model) = (context.client, &self.model_check);
         match failure {

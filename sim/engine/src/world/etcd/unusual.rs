@@ -1,7 +1,8 @@
 //! Requests that no client library builds. Some are invalid, and must get etcd's error. Others are valid, but have
 //! unusual field values.
 //!
-//! At most one part of a request is changed, so the expected error does not depend on the order of the checks.
+//! At most one part of a request is changed, so the expected error does not depend on the order in which the gateway
+//! validates the parts.
 
 use super::calls::{Context, Failure, Method, Verdict};
 use crate::{subject::Random, world::World};

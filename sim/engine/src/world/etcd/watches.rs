@@ -4,7 +4,8 @@
 //! notification, and resumes there on a new stream. A response must hold exactly the recorded events that match the
 //! watch, from the remembered revision up to the revision of the response's last event. This detects reordered,
 //! repeated and missing events, and revisions that are split between responses. A progress notification must not skip
-//! an undelivered event. Nor may its revision go back, because the client would then get events twice after resuming.
+//! an undelivered event. Nor may the notification's revision go back, because the client would then get events twice
+//! after resuming.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -69,7 +70,8 @@ impl Watch {
         revisions.events(*start_revision, last).iter().filter(matches).map(convert)
     }
 
-    /// Checks that `events` are exactly the missing events up to the revision `last`, and moves the watch past it.
+    /// Checks that `events` are exactly the missing events up to the revision `last`, and moves the watch past that
+    /// revision.
     fn advance(&mut self, revisions: &Revisions, events: &[Event], last: i64) -> Verdict {
         let next = self.request.start_revision;
         ensure!(

@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Requests the configuration change for `edit`, if one is needed. Half of the requests go to a random member,
-    /// which forwards them to the leader. The others go to the member that reported `roster`.
+    /// which forwards them to the leader. The other requests go to the member that reported `roster`.
     pub(super) fn request_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];

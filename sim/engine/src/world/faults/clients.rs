@@ -72,8 +72,8 @@ impl Fault for CloseClient {
 }
 
 impl World {
-    /// Checks a closing client after each of its steps, and replaces its process once it is closed. The client may
-    /// take no step exactly at its deadline, but it must be closed after any step at or after the deadline.
+    /// Checks a closing client after each of its steps, and replaces its process once it is closed. A step need not
+    /// happen exactly at the deadline, but the client must be closed after its first step at or after the deadline.
     pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
         let client = &self.clients[usize::from(client_id)];
         // Closing the native client does not end etcd calls. They end with the process.

@@ -3,7 +3,7 @@
 //! A node never sees its machine's clock go back, because its driver passes in a strictly monotonic time. After a jump
 //! backward, time stands still for the node: timers are late, and leases and grants last longer than they should. A
 //! jump forward is visible: timers fire early. If the node leads, log time jumps too, and sessions expire. Both kinds
-//! of jump exceed the clock error that a lease assumes, so no scenario combines jumps and leases.
+//! of jump exceed the clock error that a leader's lease assumes, so no scenario combines jumps and leader leases.
 
 use super::{Fault, Occurrence};
 use crate::{

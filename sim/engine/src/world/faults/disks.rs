@@ -88,8 +88,8 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.is_disk_blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // If the node is paused, defer the notification. If it went into the event queue instead, and the pause
-            // ended at this instant, it could overtake older, deferred notifications.
+            // If the node is paused, defer the notification. In the event queue, the notification could overtake older,
+            // deferred ones if the pause ended at this instant.
             if process.paused {
                 process.deferred.push(event);
             } else {

@@ -18,7 +18,7 @@ const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
     /// Replaces the disk, if rule 4 of the fault budget allows it. Once the new disk has joined, each later occurrence
-    /// asks the leader to make it a voter.
+    /// asks the leader to make that disk a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
