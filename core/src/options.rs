@@ -38,7 +38,7 @@ pub struct Options {
     /// Maximum payload bytes in one batch. A single larger request gets a batch of its own.
     pub max_batch_bytes: usize,
     /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
-    /// delay applies: the leader waits only for clients that were recently active, and for at most a millisecond.
+    /// delay applies: the leader waits only for clients that were recently active, and for at most 4 ms.
     pub batch_interval: Span,
     /// Whether the leader announces each commit at once, instead of announcing it in the next message that it sends.
     pub explicit_commit: bool,

@@ -163,7 +163,7 @@ settings! {
     /// The maximum payload of one batch. A larger request gets a batch of its own.
     max_batch_bytes: size() => file.options.max_batch_bytes;
     /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: it
-    /// waits only for clients that were recently active, and at most a millisecond.
+    /// waits only for clients that were recently active, and at most 1 ms, or 4 ms under many concurrent writes.
     batch_interval: duration() => file.options.batch_interval;
     /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
     queue_max: number() => file.options.queue_max;

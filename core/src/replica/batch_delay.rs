@@ -11,13 +11,18 @@
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
 //!   clients do not come, the latency of a request grows by half. Between distant members, one millisecond is
 //!   negligible.
+//! - A *busy* leader waits four times as long. Requests of independent clients never arrive together, so without the
+//!   longer wait the members would sync as often as their disks allow. Each sync costs processor time, and rewrites a
+//!   partly filled block and often an inode.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 
 use crate::time::{Span, Time};
 
-/// The longest delay of a batch.
+/// The longest delay of a batch, unless the leader is busy.
 const DELAY_MAX: Span = Span::millis(1);
+/// A leader is busy if this many requests were recently in progress at once.
+const BUSY_REQUESTS: usize = 8;
 /// An active client sends its next request within this time after its last one was executed.
 const THINK_TIME_MAX: Span = Span::millis(10);
 /// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
@@ -64,8 +69,12 @@ impl BatchDelay {
 
     /// How long a batch waits for more requests while `in_flight` requests are in progress.
     pub(super) fn delay(&self, in_flight: usize) -> Span {
-        let none_is_missing = in_flight >= self.peaks[0].max(self.peaks[1]);
-        if none_is_missing { Span::ZERO } else { DELAY_MAX.min(Span(self.average_latency.0 / 2)) }
+        let peak = self.peaks[0].max(self.peaks[1]);
+        if in_flight >= peak {
+            return Span::ZERO;
+        }
+        let delay = DELAY_MAX.min(Span(self.average_latency.0 / 2));
+        if peak >= BUSY_REQUESTS { delay.times(4) } else { delay }
     }
 }
 
@@ -91,14 +100,21 @@ mod tests {
 
     #[test]
     fn delay_is_half_the_batch_latency() {
-        let batch_delay = after_batches(&[8; 100]);
-        assert_eq!(batch_delay.delay(8), Span::ZERO);
-        assert!(batch_delay.delay(7) > Span::micros(295) && batch_delay.delay(7) <= Span::micros(300));
+        let batch_delay = after_batches(&[7; 100]);
+        assert_eq!(batch_delay.delay(7), Span::ZERO);
+        assert!(batch_delay.delay(6) > Span::micros(295) && batch_delay.delay(6) <= Span::micros(300));
+    }
+
+    #[test]
+    fn busy_leader_waits_four_times_as_long_but_only_for_missing_clients() {
+        let busy = after_batches(&[8; 100]);
+        assert_eq!(busy.delay(1), after_batches(&[7; 100]).delay(1).times(4));
+        assert_eq!(busy.delay(8), Span::ZERO);
     }
 
     #[test]
     fn delay_is_capped_at_one_millisecond() {
-        let mut batch_delay = after_batches(&[8; 100]);
+        let mut batch_delay = after_batches(&[7; 100]);
         (0..100).for_each(|_| batch_delay.record_execution(Time::ZERO, Span::millis(80)));
         assert_eq!(batch_delay.delay(1), DELAY_MAX);
     }
