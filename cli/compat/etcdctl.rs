@@ -190,10 +190,10 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
         let mut holder = Process(holder.spawn().unwrap());
         eventually("the lock is held", || marker_file.exists());
         let attempt = ios_lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
-        assert_eq!(attempt.status.code(), Some(9), "the lock was not obtained in time");
+        assert_eq!(attempt.status.code(), Some(9), "a second locker must time out");
         let mut waiter = Process(etcdctl(&cluster, &[0], &["lock", "x", "echo", "mine"]).spawn().unwrap());
         std::thread::sleep(std::time::Duration::from_millis(300));
-        assert!(waiter.0.try_wait().unwrap().is_none(), "the lock is not free");
+        assert!(waiter.0.try_wait().unwrap().is_none(), "etcdctl must wait while the lock is held");
         fs::remove_file(&marker_file).unwrap();
         assert!(holder.0.wait().unwrap().success());
         assert!(waiter.0.wait().unwrap().success());

@@ -143,10 +143,11 @@ fn cluster_with_moved_data() -> (Cluster, PathBuf) {
 
 #[test]
 fn member_notices_a_data_directory_hidden_by_a_mount() {
-    for (covered, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
+    for (hidden_path, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
         let (mut cluster, parent) = cluster_with_moved_data();
         start_with_data_in(&mut cluster, &parent);
-        let mount = Mount::new(&["-t", "tmpfs", "ios-test"], &parent.join(covered).components().collect::<PathBuf>());
+        let mount =
+            Mount::new(&["-t", "tmpfs", "ios-test"], &parent.join(hidden_path).components().collect::<PathBuf>());
         eventually(cause, || cluster.log(0).contains(cause));
         drop(mount);
         cluster.ios(&["put", "a", "2"]);

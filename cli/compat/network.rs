@@ -31,8 +31,8 @@ fn namespace_of(process: &Process) -> String {
 
 fn new_namespace() -> Process {
     let process = Process::start(tool("unshare").args(["--net", "cat"]).stdin(Stdio::piped()));
-    let own = fs::read_link("/proc/thread-self/ns/net").unwrap();
-    eventually("there is a new namespace", || fs::read_link(namespace_of(&process)).unwrap() != own);
+    let own_namespace = fs::read_link("/proc/thread-self/ns/net").unwrap();
+    eventually("there is a new namespace", || fs::read_link(namespace_of(&process)).unwrap() != own_namespace);
     process
 }
 

@@ -68,7 +68,8 @@ pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
         (None, ..) => return refuse("--cert and --cert-key need --cacert, with the CA of the members"),
         (Some(_), ..) => return refuse("a client certificate needs both --cert and --cert-key"),
     };
-    TLS.set(tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?).expect("it is started once");
+    TLS.set(tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?)
+        .expect("the certificates are loaded only once");
     Ok(())
 }
 

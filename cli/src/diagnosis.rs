@@ -214,8 +214,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         return problem;
     }
     if error == Refusal::NotReady.to_string() {
-        let next = "wait until it has read its data; if this persists, its log says what it waits for";
-        return ("it is still starting".to_owned(), next.into());
+        let advice = "wait until it has read its data; if this persists, its log says what it waits for";
+        return ("it is still starting".to_owned(), advice.into());
     }
     let is_reachable_by_peers = |node| statuses(all).any(|status| status.reachable.contains(node));
     if member.node.as_ref().is_some_and(is_reachable_by_peers) {
@@ -223,53 +223,53 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         if !member.is_connected {
             return (description, addresses::unreachable(member));
         }
-        let mut next = restart(member);
+        let mut advice = restart(member);
         // A hung process might never handle SIGTERM, so the advice uses SIGKILL. A service manager escalates to SIGKILL
         // automatically.
-        for command in &mut next.commands {
+        for command in &mut advice.commands {
             if let Some(rest) = command.strip_prefix("kill ") {
                 *command = format!("kill -9 {rest}");
             }
         }
-        next.text =
-            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", next.text);
-        return (description, next);
+        advice.text =
+            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", advice.text);
+        return (description, advice);
     }
-    if let Some(started) = member.start.as_ref().filter(|start| start.is_blank) {
+    if let Some(start_info) = member.start.as_ref().filter(|start| start.is_blank) {
         let description =
-            format!("it does not run, and its data directory {} is missing or empty", started.launch.data);
+            format!("it does not run, and its data directory {} is missing or empty", start_info.launch.data);
         let first_step = format!(
             "if the directory was moved or its disk is not mounted, put it back and run `{}`",
-            started.command()
+            start_info.command()
         );
-        let mut next = replace(member, all);
-        next.text = format!("{first_step}; {}", next.text);
-        return (description, next);
+        let mut advice = replace(member, all);
+        advice.text = format!("{first_step}; {}", advice.text);
+        return (description, advice);
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
-        let mut next = start(member).preceded_by("find that process and stop it");
-        next.commands.insert(0, find_listener(port));
-        return (description, next);
+        let mut advice = start(member).preceded_by("find that process and stop it");
+        advice.commands.insert(0, find_listener(port));
+        return (description, advice);
     }
-    let mut next = start(member);
+    let mut advice = start(member);
     if statuses(all).next().is_none() {
         // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
         // would have no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
-        next.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
+        advice.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
         // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
-        next.text += &format!(" ({})", replace_inline(member, all));
-    } else if let Some(started) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
+        advice.text += &format!(" ({})", replace_inline(member, all));
+    } else if let Some(start_info) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
         // A service that runs with `--init` formats an empty directory. If the member has served before, the other
         // members refuse that new directory.
-        let (stop, data) = (&started.launch.stop, &started.launch.data);
-        next.text +=
+        let (stop, data) = (&start_info.launch.stop, &start_info.launch.data);
+        advice.text +=
             &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and ask again)");
     }
-    (format!("it does not answer ({error})"), next)
+    (format!("it does not answer ({error})"), advice)
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -284,12 +284,12 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         .get(&subject.status.node)
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
-        (Some(expected_launch), Some(own)) => {
+        (Some(expected_launch), Some(own_start)) => {
             let text =
                 format!("stop it, and start the member that has this address{}", subject.member.machine_suffix());
             Some((
                 description,
-                Advice { text, commands: vec![format!("{} && {}", own.launch.stop, expected_launch.start)] },
+                Advice { text, commands: vec![format!("{} && {}", own_start.launch.stop, expected_launch.start)] },
             ))
         }
         _ => problem(description, "pass only endpoints of one cluster to --endpoints"),
@@ -333,8 +333,9 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     let highest_commit = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
     let lag = highest_commit.saturating_sub(subject.status.applied.0);
     let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
-    let next = "wait while its lag in `ios status` falls; if it does not, the member's disk or network is too slow";
-    problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next)
+    let next_step =
+        "wait while its lag in `ios status` falls; if it does not, the member's disk or network is too slow";
+    problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next_step)
 }
 
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -351,9 +352,9 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
-        let next =
+        let next_step =
             "start them if they are stopped; if they run, check the network and firewalls between the peer ports";
-        (format!("it has no link to {}", names(&missing)), next.into())
+        (format!("it has no link to {}", names(&missing)), next_step.into())
     })
 }
 
@@ -378,8 +379,8 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);
     let skew = Span(offset.unsigned_abs());
     let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
-    let next = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";
-    (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next.into()))
+    let next_step = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";
+    (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))
 }
 
 #[cfg(test)]

@@ -77,10 +77,10 @@ struct FileSummary {
 
 impl DataDirectory {
     fn read(path: &Path) -> Result<Self, CommandError> {
-        let mut opened =
+        let mut directory =
             Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
         let disk_error = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
-        let mut unsealed = UnsealedDisk::new(&mut opened);
+        let mut unsealed = UnsealedDisk::new(&mut directory);
         let listed = unsealed.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
         let (mut identity_damage, mut identity) = (Vec::new(), None);
@@ -101,7 +101,7 @@ impl DataDirectory {
         let (_, recovered) =
             Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;
         let is_sealed = unsealed.is_sealed();
-        let has_damaged_genesis = opened.has_damaged_genesis(&identity);
+        let has_damaged_genesis = directory.has_damaged_genesis(&identity);
         Ok(Self { damaged_slots: identity_damage, is_sealed, has_damaged_genesis, identity, recovered, files })
     }
 

@@ -92,7 +92,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
 /// Runs `ios get`, which reads one key or a range.
 fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let KvCommand::Get { key, end, prefix, from_key, count_only, selection, .. } = command else {
-        unreachable!("the caller has matched it")
+        unreachable!("the caller passes only `KvCommand::Get`")
     };
     let usage = |why| Err(CommandError::new(Exit::Usage, why));
     let (first_key, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
@@ -295,7 +295,8 @@ fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Comma
         (OutputForm::Raw, _) => Vec::new(),
         (OutputForm::Format(Format::Simple), result) => simple_output(result),
         (OutputForm::Format(Format::Json), result) => {
-            let mut line = serde_json::to_vec(&json(command, result, answer.revision)).expect("plain values");
+            let mut line =
+                serde_json::to_vec(&json(command, result, answer.revision)).expect("a JSON value can be serialized");
             line.push(b'\n');
             line
         }
@@ -476,7 +477,7 @@ fn insert_metadata(object: &mut Map<String, Value>, metadata: Metadata) {
     let Value::Object(fields) =
         json!({"created": metadata.created.0, "modified": metadata.modified.0, "version": metadata.version})
     else {
-        unreachable!("written as an object")
+        unreachable!("the literal above is a JSON object")
     };
     object.extend(fields);
     if metadata.lease != LeaseId::NONE {

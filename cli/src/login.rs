@@ -83,12 +83,12 @@ fn usage(why: &str) -> CommandError {
 fn read_line(prompt: &str) -> Result<String, CommandError> {
     let (stdin, mut line) = (io::stdin(), String::new());
     let mut read = || -> io::Result<usize> {
-        let Ok(usual) = tcgetattr(&stdin) else { return stdin.read_line(&mut line) };
-        let mut silent = usual.clone();
-        silent.local_modes = (usual.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
-        tcsetattr(&stdin, OptionalActions::Now, &silent)?;
+        let Ok(original_settings) = tcgetattr(&stdin) else { return stdin.read_line(&mut line) };
+        let mut without_echo = original_settings.clone();
+        without_echo.local_modes = (original_settings.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+        tcsetattr(&stdin, OptionalActions::Now, &without_echo)?;
         let result = io::stderr().write_all(prompt.as_bytes()).and_then(|()| stdin.read_line(&mut line));
-        tcsetattr(&stdin, OptionalActions::Now, &usual)?;
+        tcsetattr(&stdin, OptionalActions::Now, &original_settings)?;
         result
     };
     read().map_err(|error| CommandError::system("read a password", error))?;

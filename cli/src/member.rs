@@ -85,7 +85,7 @@ pub struct Move {
 }
 
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
-    let (requested, force) = match command.clone() {
+    let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global),
         MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
@@ -95,15 +95,14 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
     };
     let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let outcome =
-        operator(global)?.change_if(&requested, force, |roster, change| match check_change(roster, change) {
-            // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
-            Err(why) if skips_checks || !requested.replace.is_empty() => {
-                notice(format_args!("warning: {why}"));
-                Ok(())
-            }
-            checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
-        })?;
+    let outcome = operator(global)?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
+        // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
+        Err(why) if skips_checks || !edit.replace.is_empty() => {
+            notice(format_args!("warning: {why}"));
+            Ok(())
+        }
+        checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+    })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &outcome.after;
         let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
@@ -111,9 +110,9 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
         return Ok(Exit::Ok);
     }
-    describe(&requested, &outcome).into_iter().try_for_each(line)?;
+    describe(&edit, &outcome).into_iter().try_for_each(line)?;
     print_epoch(&outcome.after.in_force)?;
-    for id in requested.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
+    for id in edit.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
         notice(format_args!("if {id} does not listen there yet, change its own configuration file, and restart it"));
     }
     Ok(Exit::Ok)

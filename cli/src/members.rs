@@ -84,9 +84,10 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let mut members = ask_each(endpoints, timeout);
     let more_endpoints = unasked_addresses(&members);
     members.extend(ask_each(more_endpoints, timeout));
-    let known: Vec<(NodeId, String)> = addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
+    let known_addresses: Vec<(NodeId, String)> =
+        addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
-        member.node = known.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
+        member.node = known_addresses.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
     }
     // If a member answered at one address, its other, unresponsive addresses are dropped.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
@@ -112,25 +113,25 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
 /// browser may be on any machine. A member that runs but that the survey cannot reach is left out: the surveying member
 /// already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
-    let (own, latency) = (&overview.own, overview.duration);
-    let midpoint_ns = own.host.unix_ns.saturating_sub(latency.0 / 2);
+    let (own_report, latency) = (&overview.own, overview.duration);
+    let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let has_link =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
     let member = |(&node, answer): (&NodeId, &Result<Answer, Silence>)| {
         let answer = match answer {
             Ok(answer) => Ok(answer.report.clone()),
             Err(Silence::Timeout) => Err("timed out".to_owned()),
-            Err(Silence::NoLink) if !has_link(node) => Err(format!("no link from {}", own.status.node)),
+            Err(Silence::NoLink) if !has_link(node) => Err(format!("no link from {}", own_report.status.node)),
             Err(_) => return None,
         };
-        let launch = own.launches.get(&node).filter(|launch| launch.is_printable());
+        let launch = own_report.launches.get(&node).filter(|launch| launch.is_printable());
         Some(PolledMember {
-            endpoint: own.client_addresses.get(&node).cloned().unwrap_or_default(),
+            endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
             clock_offset_ns: answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
             answer,
             latency,
-            is_connected: own.status.reachable.contains(&node),
+            is_connected: own_report.status.reachable.contains(&node),
             start: launch.map(|launch| StartInfo { launch: launch.clone(), is_local: false, is_blank: false }),
         })
     };

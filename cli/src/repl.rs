@@ -160,7 +160,7 @@ fn describe(verb: &Verb) -> String {
 /// Runs every line of piped input, and continues after a line fails.
 fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let mut input = io::stdin().lock();
-    let (mut worst, mut failures, mut first_failed) = (Exit::Ok, 0, 0);
+    let (mut worst_exit, mut failures, mut first_failed_line) = (Exit::Ok, 0, 0);
     for number in 1.. {
         let mut input_line = Vec::new();
         let read = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut input_line);
@@ -181,17 +181,18 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
             LineOutcome::End => break,
             LineOutcome::Failed(exit) => {
                 // An unknown outcome is the worst: the caller must not overlook it.
-                worst = if [worst, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst.max(exit) };
-                (failures, first_failed) = (failures + 1, if failures == 0 { number } else { first_failed });
+                worst_exit =
+                    if [worst_exit, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst_exit.max(exit) };
+                (failures, first_failed_line) = (failures + 1, if failures == 0 { number } else { first_failed_line });
             }
         }
     }
     match failures {
         0 => {}
-        1 => output::notice(format_args!("ios: line {first_failed} failed")),
-        _ => output::notice(format_args!("ios: {failures} lines failed, first line {first_failed}")),
+        1 => output::notice(format_args!("ios: line {first_failed_line} failed")),
+        _ => output::notice(format_args!("ios: {failures} lines failed, first line {first_failed_line}")),
     }
-    Ok(worst)
+    Ok(worst_exit)
 }
 
 fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {

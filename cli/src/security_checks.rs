@@ -56,8 +56,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let no_file =
         || CommandError::new(Exit::Usage, "--security checks all addresses of the members: add --config FILE");
     let (file, polled) = (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(global)?);
-    let anonymous = global.tls.cacert.as_ref().map(Tls::new).transpose();
-    let anonymous = anonymous.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+    let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
+    let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];
     for member in &file.members {
         let polled = polled.iter().find(|polled| polled.node == Some(member.id));
@@ -66,18 +66,18 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let checks = port_checks(member, anonymous.as_ref()).into_iter().chain(files);
+        let checks = port_checks(member, anonymous_tls.as_ref()).into_iter().chain(files);
         all.extend(checks.map(|check| (Some(member.id), check)));
     }
     if global.output == Some(Format::Json) {
-        line(Value::from_iter(all.iter().map(|(id, (point, name, verdict))| {
+        line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
             let (result, why) = verdict.words();
-            json!({ "node": id.map(|id| id.0), "cis": point, "check": name, "result": result, "why": why })
+            json!({ "node": id.map(|id| id.0), "cis": control, "check": name, "result": result, "why": why })
         })))?;
     } else {
-        let row = |(id, (point, name, verdict)): &(Option<NodeId>, Check)| {
+        let row = |(id, (control, name, verdict)): &(Option<NodeId>, Check)| {
             let who = id.map_or("cluster".to_owned(), |id| id.to_string());
-            [&who, *point, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
+            [&who, *control, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
         };
         data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
         line("2.3 and 2.6 always hold: a member makes no certificates. Files are checked only on a member's machine")?;
@@ -96,14 +96,14 @@ fn local_data(member: &PolledMember) -> Option<&Path> {
     member.start.as_ref().filter(|start| start.is_local).map(|start| Path::new(&start.launch.data))
 }
 
-fn port_checks(member: &MemberConfig, anonymous: Option<&Tls>) -> [Check; 3] {
+fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3] {
     let at_client_ports = |tls: Option<&Tls>, remedy: &str| {
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
         let mut verdicts = addresses.map(|address| probe(address, tls, remedy));
         verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
     };
     let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
-    let without_certificate = match (&without_tls, anonymous) {
+    let without_certificate = match (&without_tls, anonymous_tls) {
         (Verdict::Fail(_), _) => Verdict::Fail("a client without TLS needs no certificate".to_owned()),
         (_, None) => Verdict::Unknown("add --cacert FILE".to_owned()),
         (_, tls) => at_client_ports(tls, "without a certificate; set client_ca in [tls]"),
@@ -134,21 +134,21 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
     let with_metadata = |path: &Path, check: &dyn Fn(fs::Metadata) -> Verdict| {
         fs::metadata(path).map_or_else(|error| Verdict::Unknown(format!("{}: {error}", path.display())), check)
     };
-    let private = |path: &Path| {
+    let check_private = |path: &Path| {
         with_metadata(path, &|it| Verdict::fail_if(it.mode() & 0o077 != 0, format!("chmod go-rwx {}", path.display())))
     };
-    let as_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
+    let owned_by_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
     let mut checks = vec![
-        ("1.1.11", "the data directory is private", private(data)),
+        ("1.1.11", "the data directory is private", check_private(data)),
         (
             "1.1.12",
             "the member does not run as root",
-            with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, as_root())),
+            with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, owned_by_root())),
         ),
     ];
     let (clients, peers) = (file.tls.for_clients(id), file.tls.for_peers(id));
     let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
-    checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, private(&tls.as_ref()?.key)))));
+    checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
     let Some(peers) = peers else { return checks };
     if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
         let why = "client_ca and peer_ca share an authority; only peer_names keeps clients from being members";

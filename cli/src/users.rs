@@ -261,7 +261,7 @@ impl Session<'_> {
                 }
                 let hash = if *no_password { None } else { Some(new_hash(name)?) };
                 let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
-                self.equip(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
+                self.grant_initial_roles(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
                     error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
                     error
                 })
@@ -301,7 +301,7 @@ impl Session<'_> {
     }
 
     /// Gives a new user its roles.
-    fn equip(&mut self, user: &str, prefix: Option<&str>, roles: &[String]) -> Result<(), CommandError> {
+    fn grant_initial_roles(&mut self, user: &str, prefix: Option<&str>, roles: &[String]) -> Result<(), CommandError> {
         if let Some((key, end)) = prefix.map(|prefix| bounds_of_prefix(prefix.as_bytes())) {
             self.change(AuthRequest::AddRole { name: user })?;
             self.change(AuthRequest::GrantPermission { role: user, key: &key, end: &end, allow: Allow::ReadWrite })?;
@@ -435,7 +435,7 @@ fn unexpected() -> CommandError {
 
 /// A permission in the syntax of `ios role grant`, and as JSON.
 fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
-    let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("all are listed").0;
+    let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
     let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());
     let keys = match (&key[..], &end[..]) {
         (b"\0", b"\0") => "'' --prefix".to_owned(),

@@ -63,8 +63,8 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
         return Ok(());
     }
     let paths = Paths { ios: options.ios.clone(), data: options.data.clone() };
-    if let Some(load) = &options.kubernetes {
-        return kubernetes::compare(load, Duration::from_secs(options.seconds), &systems, &paths).await;
+    if let Some(kubernetes_options) = &options.kubernetes {
+        return kubernetes::compare(kubernetes_options, Duration::from_secs(options.seconds), &systems, &paths).await;
     }
     let mut clusters = Vec::new();
     for (name, system) in systems {
@@ -77,7 +77,7 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
             }
         }
     }
-    let (runs, failed) = measure(&options, &clusters).await?;
+    let (runs, failed_runs) = measure(&options, &clusters).await?;
     let titles: Vec<&str> = clusters.iter().map(|(_, cluster)| cluster.title.as_str()).collect();
     print!("{}", report::table(&options.clients, &titles, &runs));
     println!("\n{}", report::legend(options.rounds, options.seconds, titles.first().unwrap_or(&"")));
@@ -87,13 +87,13 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
     if let Some(path) = &options.json {
         std::fs::write(path, report::json(&runs))?;
     }
-    if failed > 0 { Err(format!("{failed} runs failed (see above) and do not count").into()) } else { Ok(()) }
+    if failed_runs > 0 { Err(format!("{failed_runs} runs failed (see above) and do not count").into()) } else { Ok(()) }
 }
 
 /// Measures each load on each system that supports it. Returns the successful runs and the number of failed ones.
 async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), BoxError> {
     let disk = Disk::containing(&options.data)?;
-    let (mut runs, mut failed) = (Vec::new(), 0);
+    let (mut runs, mut failed_runs) = (Vec::new(), 0);
     for load in &options.clients {
         for round in 1..=options.rounds {
             let mut run_order: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
@@ -119,11 +119,11 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
                     }
                     Err(error) => {
                         eprintln!("{load}, round {round}: {title}: failed: {error}");
-                        failed += 1;
+                        failed_runs += 1;
                     }
                 }
             }
         }
     }
-    Ok((runs, failed))
+    Ok((runs, failed_runs))
 }

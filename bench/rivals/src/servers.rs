@@ -28,7 +28,7 @@ pub struct Servers {
     processes: Vec<Child>,
     commands: Vec<Command>,
     /// The accumulated usage of killed processes, which keeps the totals monotonic.
-    killed: Usage,
+    usage_of_killed: Usage,
     folder: TempDir,
 }
 
@@ -54,7 +54,7 @@ impl Servers {
     /// Creates an empty directory in `data`. No process is started yet.
     pub fn new(data: &Path) -> Result<Self, BoxError> {
         let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
-        Ok(Self { processes: Vec::new(), commands: Vec::new(), killed: Usage::default(), folder })
+        Ok(Self { processes: Vec::new(), commands: Vec::new(), usage_of_killed: Usage::default(), folder })
     }
 
     /// A path in the data directory.
@@ -81,7 +81,7 @@ impl Servers {
 
     /// Starts a killed process again, with the same command and data.
     pub fn restart(&mut self, number: usize) -> Result<(), BoxError> {
-        self.killed = self.killed.plus(&self.processes[number])?;
+        self.usage_of_killed = self.usage_of_killed.plus(&self.processes[number])?;
         self.processes[number].wait()?;
         self.processes[number] = self.commands[number].spawn()?;
         Ok(())
@@ -128,7 +128,7 @@ impl Servers {
 
     /// The cumulative resource usage of all processes.
     pub fn usage(&self) -> Result<Usage, BoxError> {
-        self.processes.iter().try_fold(self.killed, Usage::plus)
+        self.processes.iter().try_fold(self.usage_of_killed, Usage::plus)
     }
 }
 

@@ -121,33 +121,35 @@ impl LockAndLeaseRecords {
 
     fn check_leases(&self, watched: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
         let deletions = watched.changes.iter().zip(&watched.arrival_times).filter(|(change, _)| change.value.is_none());
-        let deletions: BTreeMap<&[u8], (Revision, Time)> =
-            deletions.map(|(change, arrived)| (&change.key[..], (change.revision, *arrived))).collect();
+        let deletions: BTreeMap<&[u8], (Revision, Time)> = deletions
+            .map(|(change, deletion_seen_at)| (&change.key[..], (change.revision, *deletion_seen_at)))
+            .collect();
         for lease in &self.leases {
             let name = lease.keys[0].escape_ascii();
             let key_deletions: Vec<_> = lease.keys.iter().filter_map(|key| deletions.get(&key[..]).copied()).collect();
-            let [(revision, arrived), ..] = key_deletions[..] else {
+            let [(revision, deletion_seen_at), ..] = key_deletions[..] else {
                 return Err(format!("the lease of {name} has never ended"));
             };
             if key_deletions.len() < lease.keys.len() || key_deletions.iter().any(|(other, _)| *other != revision) {
                 return Err(format!("the keys of one lease, such as {name}, were deleted at different revisions"));
             }
-            if has_clock_fault(fault_windows, lease.refresh_sent_at, arrived) {
+            if has_clock_fault(fault_windows, lease.refresh_sent_at, deletion_seen_at) {
                 continue;
             }
             // Allow 1 % for clock drift.
-            let earliest =
+            let earliest_end =
                 (lease.refresh_sent_at + Span(lease.ttl.0 / 100 * 99)).min(lease.revoked_at.unwrap_or(Time::NEVER));
-            let ended_by = arrived.min(lease.found_expired_at.unwrap_or(Time::NEVER));
-            if ended_by < earliest {
-                return Err(format!("the lease of {name} ended {} too early", earliest.since(ended_by)));
+            let ended_by = deletion_seen_at.min(lease.found_expired_at.unwrap_or(Time::NEVER));
+            if ended_by < earliest_end {
+                return Err(format!("the lease of {name} ended {} too early", earliest_end.since(ended_by)));
             }
             let Some(last_refresh) = lease.refresh_answered_at else { continue };
-            let overlapping = fault_windows.iter().filter(|fault| fault.from < arrived && fault.until > last_refresh);
-            let latest = overlapping
+            let overlapping =
+                fault_windows.iter().filter(|fault| fault.from < deletion_seen_at && fault.until > last_refresh);
+            let latest_end = overlapping
                 .fold(last_refresh + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
-            if arrived > latest {
-                return Err(format!("the lease of {name} ended {} too late", arrived.since(latest)));
+            if deletion_seen_at > latest_end {
+                return Err(format!("the lease of {name} ended {} too late", deletion_seen_at.since(latest_end)));
             }
         }
         Ok(())

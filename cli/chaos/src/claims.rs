@@ -244,7 +244,7 @@ impl LockOrLeaseClient {
                 }
                 // The refresh may still take effect at any time.
                 Err(StoreError::Unknown(_)) => refresh_answered_at = None,
-                refreshed => _ = ignore_transient(refreshed)?,
+                other_error => _ = ignore_transient(other_error)?,
             }
         }
         lease_use.refresh_answered_at = refresh_answered_at;

@@ -126,8 +126,9 @@ fn find_library() -> Option<PathBuf> {
     let folders = LIBRARY_DIRS.iter().flat_map(|folder| match folder.split_once('*') {
         Some((parent, subfolder)) => {
             let architectures = fs::read_dir(parent).into_iter().flatten().flatten();
-            let inside = |architecture: fs::DirEntry| architecture.path().join(subfolder.trim_start_matches('/'));
-            architectures.map(inside).collect()
+            let library_folder =
+                |architecture: fs::DirEntry| architecture.path().join(subfolder.trim_start_matches('/'));
+            architectures.map(library_folder).collect()
         }
         None => vec![PathBuf::from(folder)],
     });

@@ -25,11 +25,11 @@ pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     cluster.stop(id)?;
     let data = cluster.members.get(id).data.clone();
-    let mut flipped = 0;
+    let mut flipped_bits = 0;
     let mut found_problems = Vec::new();
     for _ in 0..FLIP_ATTEMPTS {
         for _ in 0..cluster.rng.random_range(1..4) {
-            flipped += usize::from(flip_one_bit(cluster, &data)?);
+            flipped_bits += usize::from(flip_one_bit(cluster, &data)?);
         }
         found_problems = problems(&data)?;
         if !found_problems.is_empty() {
@@ -38,8 +38,8 @@ pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
     restart_damaged(cluster, id)?;
     match found_problems.first() {
-        Some(problem) => took_effect(format!("n{id}, {flipped} bits flipped: {problem}")),
-        None => no_effect(format!("n{id}, {flipped} bits flipped, none of them in data that is still needed")),
+        Some(problem) => took_effect(format!("n{id}, {flipped_bits} bits flipped: {problem}")),
+        None => no_effect(format!("n{id}, {flipped_bits} bits flipped, none of them in data that is still needed")),
     }
 }
 

@@ -7,6 +7,7 @@ use iosdb_core::{Span, Time};
 pub struct Gaps {
     last_answer_at: Option<Time>,
     answers: u64,
+    /// The longest gap, and the time when it ended.
     longest: (Span, Time),
 }
 

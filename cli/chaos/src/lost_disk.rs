@@ -41,21 +41,23 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim} lost disk {old_disk}, and disk {new_disk} votes instead"))
 }
 
-/// Waits until member `id` is a voter, and all members agree on its disk, which must differ from `lost`. Returns that
-/// disk.
-fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
-    let (mut agreed, mut exit_error) = (None, None);
-    let which_disk = if lost.is_some() { "a new disk" } else { "one disk" };
+/// Waits until member `id` is a voter, and all members agree on its disk, which must differ from `lost_disk`.
+/// Returns the agreed disk.
+fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
+    let (mut agreed_disk, mut exit_error) = (None, None);
+    let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
         // The member removes its joining marker once it is a voter.
         let is_voter = !Directory::is_joining(&members.get(id).data);
-        let own_disk = disk_of(members.get(id), id).filter(|disk| is_voter && Some(*disk) != lost);
-        agreed = own_disk.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own_disk));
+        let own_disk = disk_of(members.get(id), id).filter(|disk| is_voter && Some(*disk) != lost_disk);
+        agreed_disk = own_disk.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own_disk));
         exit_error = members.check().err();
-        agreed.is_some() || exit_error.is_some()
+        agreed_disk.is_some() || exit_error.is_some()
     })?;
-    agreed.ok_or_else(|| RunError::Violation(exit_error.expect("one of the two ended the wait").to_string()))
+    agreed_disk.ok_or_else(|| {
+        RunError::Violation(exit_error.expect("without an agreement, only an exit ends the wait").to_string())
+    })
 }
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.

@@ -131,7 +131,7 @@ pub fn parse_faults(text: &str) -> Result<Faults, String> {
     for name in text.split(',') {
         let Some(fault) = Fault::ALL.into_iter().find(|fault| fault.name() == name) else {
             let names = Fault::ALL.map(Fault::name);
-            let hint = closest_name(name, names).map_or(String::new(), |near| format!(" Did you mean {near}?"));
+            let hint = closest_name(name, names).map_or(String::new(), |closest| format!(" Did you mean {closest}?"));
             return Err(format!("unknown fault \"{name}\".{hint} Choose \"all\", or some of: {}", names.join(", ")));
         };
         faults.push(fault);

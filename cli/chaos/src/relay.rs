@@ -368,11 +368,11 @@ impl RelayedConnection {
     }
 
     fn write(&self, direction: usize, link: &Link, chunks: &Receiver<(Time, Vec<u8>)>) {
-        let (mut clock, mut has_gap) = (Clock::default(), false);
+        let (mut clock, mut has_dropped_bytes) = (Clock::default(), false);
         while let Ok((due_time, bytes)) = chunks.recv() {
             match link.next_action(&mut clock, due_time, bytes.len() as u64, &self.is_closed) {
-                ChunkAction::Drop => has_gap = true,
-                ChunkAction::Pass if !has_gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
+                ChunkAction::Drop => has_dropped_bytes = true,
+                ChunkAction::Pass if !has_dropped_bytes && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
                 ChunkAction::Pass | ChunkAction::Close => break,
             }
         }

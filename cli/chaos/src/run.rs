@@ -70,13 +70,13 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
 /// Creates the directory for data, logs and the history. An existing one must be empty.
 fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
     let Some(root) = &chaos.dir else { return temp_dir::create(&std::env::temp_dir(), "ios-chaos") };
-    let unusable = |error| CommandError::system(&format!("use {}", root.display()), error);
-    fs::create_dir_all(root).map_err(unusable)?;
-    if fs::read_dir(root).map_err(unusable)?.next().is_some() {
+    let directory_error = |error| CommandError::system(&format!("use {}", root.display()), error);
+    fs::create_dir_all(root).map_err(directory_error)?;
+    if fs::read_dir(root).map_err(directory_error)?.next().is_some() {
         let message = format!("{} is not empty; name a new directory for this run", root.display());
         return Err(CommandError::new(Exit::Usage, message));
     }
-    root.canonicalize().map_err(unusable)
+    root.canonicalize().map_err(directory_error)
 }
 
 /// Starts the relay, the members and the clients, and waits for the first leader.

@@ -30,9 +30,9 @@ impl SlowDisks {
     /// still be using the files from an earlier call. An error says which prerequisite is missing.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
-        let unwritable = |error| format!("cannot write to {}: {error}", root.display());
+        let write_error = |error| format!("cannot write to {}: {error}", root.display());
         let (source, library) = (root.join("slow_disk.c"), root.join("slow_disk.so"));
-        fs::write(&source, SOURCE).map_err(unwritable)?;
+        fs::write(&source, SOURCE).map_err(write_error)?;
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", "-O2", "-pthread", "-o"]).arg(&library).arg(&source).arg("-ldl");
         let output = cc.output().map_err(|error| {
@@ -46,7 +46,10 @@ impl SlowDisks {
             fs::write(&path, [0; 16])?;
             File::options().read(true).write(true).open(&path).map(|file| (path, file))
         };
-        Ok(Self { library, control_files: ids.map(create_control_file).collect::<Result<_, _>>().map_err(unwritable)? })
+        Ok(Self {
+            library,
+            control_files: ids.map(create_control_file).collect::<Result<_, _>>().map_err(write_error)?,
+        })
     }
 
     /// The environment variables that make a member use its slow disk.

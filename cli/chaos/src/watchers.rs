@@ -30,14 +30,14 @@ pub struct Watchers {
 }
 
 fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
-    let (mut arrived, mut clock) = (Vec::new(), Clock::default());
+    let (mut timed_changes, mut clock) = (Vec::new(), Clock::default());
     for change in store.watch_from("", Revision(1))? {
-        arrived.push((change?, clock.now()));
-        if arrived.last().is_some_and(|(change, _)| change.key == END_KEY) {
+        timed_changes.push((change?, clock.now()));
+        if timed_changes.last().is_some_and(|(change, _)| change.key == END_KEY) {
             break;
         }
     }
-    Ok(arrived)
+    Ok(timed_changes)
 }
 
 impl Watchers {
@@ -68,12 +68,12 @@ impl Watchers {
         let mut per_watch = vec![Vec::new(); self.endpoints.len()];
         for _ in &self.endpoints {
             let result = self.results.recv_timeout(until(clock.now(), deadline));
-            let (number, arrived) =
+            let (number, timed_changes) =
                 result.map_err(|_| format!("a watch has not caught up {timeout} after the last write"))?;
-            per_watch[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
+            per_watch[number] = timed_changes.map_err(|error| format!("watch {number} has ended: {error}"))?;
         }
         let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
-            per_watch.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
+            per_watch.into_iter().map(|timed_changes| timed_changes.into_iter().unzip()).unzip();
         compare(&changes, write_once_keys)?;
         let earliest_arrival = |index: usize| times.iter().map(|times| times[index]).min().expect("there is a watch");
         let arrival_times = (0..changes[0].len()).map(earliest_arrival).collect();

@@ -165,6 +165,7 @@ pub enum Key {
     Escape = 27,
 }
 
+/// A JavaScript expression for the first visible element that matches `selector` and shows `text`.
 fn find(selector: &str, text: &str) -> String {
     let shows = format!("it.checkVisibility() && it.textContent.includes({})", json!(text));
     format!("[...document.querySelectorAll({})].find(it => {shows})", json!(selector))

@@ -20,6 +20,7 @@ fn console_of(cluster: &Cluster, id: u8) -> String {
     format!("http://{}/ui", cluster.client_address(id))
 }
 
+/// Starts at the overview, and asserts that `answer` needs at most three clicks.
 fn within_three_clicks(browser: &mut Browser, answer: impl FnOnce(&mut Browser)) {
     browser.view("/overview");
     browser.clicks = 0;
@@ -86,7 +87,7 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
     browser.visit(&console_of(&cluster, leader));
     browser.expect(".figure", "3 of 3 members up");
-    let at_leader = browser.new_tab(&console_of(&cluster, follower));
+    let leader_tab = browser.new_tab(&console_of(&cluster, follower));
     browser.expect(".figure", "3 of 3 members up");
 
     cluster.kill(leader);
@@ -97,12 +98,12 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     let finding = findings.iter().find(|finding| finding["node"] == leader).unwrap();
     browser.expect(".findings .command", finding["commands"][0].as_str().unwrap());
 
-    let at_follower = std::mem::replace(&mut browser.tab, at_leader);
+    let follower_tab = std::mem::replace(&mut browser.tab, leader_tab);
     browser.expect(".banner", &format!("n{leader} does not answer"));
     browser.click(".banner a", &format!("n{third}"));
     browser.expect(".brand", &format!("n{third}"));
 
-    browser.tab = at_follower;
+    browser.tab = follower_tab;
     cluster.signal(third, Signal::STOP);
     browser.expect(".banner", "has no leader");
     browser.expect(".findings", "there is no leader, and 1 of 3 members answer");

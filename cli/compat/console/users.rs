@@ -51,7 +51,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.view("/clients");
     assert_eq!(browser.run("document.cookie == '' && !document.body.textContent.includes('secret')"), true);
 
-    let of_eve = browser.new_tab(&format!("{}/#/access", console_of(&cluster, 0)));
+    let eve_tab = browser.new_tab(&format!("{}/#/access", console_of(&cluster, 0)));
     enter_credentials(browser, "user", "root", "right");
     browser.click("button", "Add role");
     browser.fill("name", "readers");
@@ -62,7 +62,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.press(Key::Enter);
     grant_role(browser, "eve", "readers");
 
-    let of_root = std::mem::replace(&mut browser.tab, of_eve);
+    let root_tab = std::mem::replace(&mut browser.tab, eve_tab);
     browser.view("/keys");
     browser.click(".empty a", "public/");
     browser.click(".node a", "motd");
@@ -71,7 +71,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.click("dialog button", "Save");
     browser.expect("dialog", "Not done. Permission denied");
 
-    let of_eve = std::mem::replace(&mut browser.tab, of_root);
+    let eve_tab = std::mem::replace(&mut browser.tab, root_tab);
     browser.click("[aria-label='Revoke public/… from readers']", "");
     browser.click("dialog button", "Revoke");
     browser.wait("!document.body.textContent.includes('public/')");
@@ -79,7 +79,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.click("dialog button", "Delete");
     browser.click("[aria-label='Log out']", "");
     browser.expect("h1", "Log in");
-    browser.tab = of_eve;
+    browser.tab = eve_tab;
     browser.expect("h1", "Log in");
     browser.wait("!document.body.textContent.includes('hello')");
 }
@@ -119,10 +119,10 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
     };
     let writes = [post("request", "put a 1"), post("v3/kv/put", r#"{"key": "Yg=="}"#)];
     // Another port is another origin.
-    let own = browser.new_tab(&format!("https://127.0.0.1:{}/livez", dev.http_port(0)));
+    let console_tab = browser.new_tab(&format!("https://127.0.0.1:{}/livez", dev.http_port(0)));
     browser.expect("body", "ok");
     writes.iter().for_each(|write| assert_eq!(browser.run(write), "opaque"));
-    browser.tab = own;
+    browser.tab = console_tab;
     browser.view("/keys");
     browser.expect(".empty", "No keys here");
     writes.iter().for_each(|write| assert_eq!(browser.run(write), "basic"));

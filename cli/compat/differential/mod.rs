@@ -39,6 +39,7 @@ use users::Users;
 use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../docs/etcd.md");
+/// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
 const ANSWERS: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";

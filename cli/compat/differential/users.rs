@@ -65,7 +65,7 @@ fn used_leases(method: &str, request: &impl Message) -> Vec<i64> {
     }
 }
 
-fn is_empty(key: &[u8], end: &[u8]) -> bool {
+fn is_empty_interval(key: &[u8], end: &[u8]) -> bool {
     !matches!(end, b"" | b"\0") && end <= key
 }
 
@@ -81,11 +81,11 @@ fn has_empty_interval(method: &str, request: &impl Message) -> bool {
         // Both messages use the same field numbers for `key` and `range_end`.
         RANGE | DELETE => {
             let pb::RangeRequest { key, range_end, .. } = decode(request);
-            is_empty(&key, &range_end)
+            is_empty_interval(&key, &range_end)
         }
         TXN => {
             let pb::TxnRequest { compare, success, failure } = decode(request);
-            compare.iter().any(|it| is_empty(&it.key, &it.range_end))
+            compare.iter().any(|it| is_empty_interval(&it.key, &it.range_end))
                 || success.iter().chain(&failure).any(in_operation)
         }
         _ => false,
@@ -113,10 +113,10 @@ impl Comparison {
         if user != ROOT {
             self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
             let is_foreign = |lease| self.users.owners.get(lease).is_some_and(|owner| *owner != user);
-            let uses_foreign = leases.iter().any(is_foreign);
-            assert!(!uses_foreign || results[0].is_err(), "{} has used the lease of another", USERS[user]);
+            let uses_foreign_lease = leases.iter().any(is_foreign);
+            assert!(!uses_foreign_lease || results[0].is_err(), "{} has used the lease of another user", USERS[user]);
             let difference = match (denied, method) {
-                ([true, false], _) if uses_foreign => Some("the lease of another user"),
+                ([true, false], _) if uses_foreign_lease => Some("the lease of another user"),
                 ([true, false], "Lease/LeaseLeases") => Some("the list of leases"),
                 ([false, true], _) if has_empty_interval(method, &requests[0]) => Some(EMPTY_INTERVAL),
                 // The caller compares the results, and reports any other difference.
@@ -248,7 +248,7 @@ impl Comparison {
         assert!(!is_unreadable || ios.canceled, "the user may not read the keys of {create:?}");
         if is_denied && !etcd.canceled && create.range_end == "\0" {
             self.record_difference("a watch without an end");
-        } else if ios != etcd && !is_denied && is_unreadable && is_empty(&create.key, &create.range_end) {
+        } else if ios != etcd && !is_denied && is_unreadable && is_empty_interval(&create.key, &create.range_end) {
             self.record_difference(EMPTY_INTERVAL);
         } else {
             self.assert_same(&create, &ios, &etcd);
@@ -318,7 +318,7 @@ fn authorization_differs_from_etcd_only_as_documented() {
         let [allowed, denied] = verdicts[method];
         assert!(10 * allowed.min(denied) > allowed + denied, "{method} has nearly always the same verdict");
     }
-    let about_answers = super::listed_differences(super::ANSWERS);
-    differences.retain(|name, _| !about_answers.contains(name));
+    let answer_differences = super::listed_differences(super::ANSWERS);
+    differences.retain(|name, _| !answer_differences.contains(name));
     assert_listed(differences, "## Differences in verdicts");
 }

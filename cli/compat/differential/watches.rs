@@ -80,17 +80,20 @@ impl Stream {
         }
         if id == -1 {
             self.progress_revision = revision;
-            return self.watch_revisions.values_mut().for_each(|reached| *reached = revision.max(*reached));
+            return self
+                .watch_revisions
+                .values_mut()
+                .for_each(|watch_revision| *watch_revision = revision.max(*watch_revision));
         }
-        let reached = self.watch_revisions.entry(id).or_default();
-        let is_new = |event: &Event| *reached < revision_of(event) && revision_of(event) <= revision;
-        assert!(response.events.iter().all(is_new), "watch {id} had reached {reached}, and gets {response:?}");
+        let watch_revision = self.watch_revisions.entry(id).or_default();
+        let is_new = |event: &Event| *watch_revision < revision_of(event) && revision_of(event) <= revision;
+        assert!(response.events.iter().all(is_new), "watch {id} had reached {watch_revision}, and gets {response:?}");
         let Some(last) = response.events.last() else {
             self.progress_notifications += 1;
-            return *reached = revision;
+            return *watch_revision = revision;
         };
         if !response.fragment {
-            *reached = revision_of(last);
+            *watch_revision = revision_of(last);
         }
         let (events, responses) = self.events.entry(id).or_default();
         events.extend(response.events);
@@ -182,13 +185,13 @@ impl Comparison {
                 self.record_difference("batches of events");
             }
             let is_at_compaction = |event: &mut Event| revision_of(event) == self.generator.compacted_revision;
-            let [from_ios, from_etcd] =
+            let [ios_at_compaction, etcd_at_compaction] =
                 [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_at_compaction).collect::<Vec<_>>());
-            if from_ios != from_etcd {
-                let mut from_ios = from_ios.into_iter().map(|event| Event { prev_kv: None, ..event });
+            if ios_at_compaction != etcd_at_compaction {
+                let mut ios_at_compaction = ios_at_compaction.into_iter().map(|event| Event { prev_kv: None, ..event });
                 assert!(
-                    from_etcd.iter().all(|expected| from_ios.any(|event| event == *expected)),
-                    "watch {id} lacks one of {from_etcd:?}"
+                    etcd_at_compaction.iter().all(|expected| ios_at_compaction.any(|event| event == *expected)),
+                    "watch {id} lacks one of {etcd_at_compaction:?}"
                 );
                 self.record_difference("events at the compacted revision");
             }

@@ -283,7 +283,7 @@ fn a_new_disk_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
             return Ok(());
         }
         require(open(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
-        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "the mark is lost")
+        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "the joining marker is lost")
     });
 }
 
@@ -293,7 +293,7 @@ fn a_member_that_has_served_without_a_journal_never_starts_again() {
     machine.serve(&mut recording, "a", 1);
     assert_safe(&recording, |root, keys| {
         let is_refused = matches!(Directory::open(&root.join(DATA)), Err(DirectoryError::UsedWithoutJournal(_)));
-        require(keys.is_empty() || is_refused, "the mark is lost")
+        require(keys.is_empty() || is_refused, "the directory is not marked as used without a journal")
     });
 }
 

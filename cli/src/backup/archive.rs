@@ -113,8 +113,8 @@ impl Archive {
         let date = dated_path(Path::new(FOLDER_SERIES), &utc(time));
         let Some(name) = self.backups.last().filter(|name| Path::new(name) > &*date) else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
-        let last = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
-        if last.is_some_and(|last| backup.head.revision < last.revision) {
+        let archive_end = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
+        if archive_end.is_some_and(|end| backup.head.revision < end.revision) {
             notice(format_args!("{name} is not used: the archive goes beyond its revision {}", backup.head.revision));
             return Ok(None);
         }

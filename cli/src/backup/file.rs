@@ -159,22 +159,23 @@ pub fn read(
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
     let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
+    // Each block begins with its length. A length of 0 follows the last block.
     loop {
         let mut length = [0; 4];
         input.read_exact(&mut length).map_err(unreadable)?;
         checksum.add(&length);
-        let mut left = u32::from_le_bytes(length) as usize;
-        bytes += 4 + left as u64;
-        if left == 0 {
+        let mut unread_bytes = u32::from_le_bytes(length) as usize;
+        bytes += 4 + unread_bytes as u64;
+        if unread_bytes == 0 {
             break;
         }
         restorer.feed(&length).map_err(|_| damaged())?;
-        while left > 0 {
-            let chunk = &mut chunk[..left.min(CHUNK_BYTES)];
+        while unread_bytes > 0 {
+            let chunk = &mut chunk[..unread_bytes.min(CHUNK_BYTES)];
             input.read_exact(chunk).map_err(unreadable)?;
             checksum.add(chunk);
             restorer.feed(chunk).map_err(|_| damaged())?;
-            left -= chunk.len();
+            unread_bytes -= chunk.len();
         }
     }
     let (expected, mut trailer) = (checksum.end(), Vec::new());

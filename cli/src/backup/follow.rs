@@ -30,6 +30,7 @@ use std::{
 
 /// While a task keeps failing, a warning is printed at this interval.
 const REMINDER_INTERVAL: Span = Span::secs(60);
+/// The names of the threads, in the order of [`thread_of`].
 const THREADS: [&str; 5] =
     ["reading changes", "reporting to the cluster", "storing changes", "taking a base", "pruning"];
 
@@ -205,12 +206,12 @@ impl Worker {
         if let Some(connection) = connection {
             return ask(connection, request);
         }
-        let mut new = Connection::open(&self.global)?;
-        let reply = ask(&mut new, request)?;
+        let mut new_connection = Connection::open(&self.global)?;
+        let reply = ask(&mut new_connection, request)?;
         if cluster_of(&self.global)? != self.cluster {
             return Err(CommandError::new(Exit::Unreachable, "another cluster answers at these addresses"));
         }
-        *connection = Some(new);
+        *connection = Some(new_connection);
         Ok(reply)
     }
 }

@@ -84,12 +84,12 @@ fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> 
             Ok(verified) => intact.extend(verified.map(|()| object)),
             Err(error) => {
                 let names = archive.location.list()?;
-                let left: BTreeSet<_> = names.iter().filter_map(|name| Some(Object::parse(name)?.1)).collect();
-                if left.contains(&object) {
+                let still_present: BTreeSet<_> = names.iter().filter_map(|name| Some(Object::parse(name)?.1)).collect();
+                if still_present.contains(&object) {
                     return Err(error);
                 }
-                unread.retain(|object| left.contains(object));
-                intact.retain(|object| left.contains(object));
+                unread.retain(|object| still_present.contains(object));
+                intact.retain(|object| still_present.contains(object));
             }
         }
     }

@@ -124,9 +124,11 @@ fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, Com
 
 /// Tells the cluster that it has a new backup. The backup is valid even if this fails.
 fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
-    let planned = arguments.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
-    let request =
-        BackupRequest::Report { time: UnixTime(u64::MAX), warn_after: arguments.warn_after.unwrap_or(planned) };
+    let default_warn_after = arguments.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
+    let request = BackupRequest::Report {
+        time: UnixTime(u64::MAX),
+        warn_after: arguments.warn_after.unwrap_or(default_warn_after),
+    };
     let mut connection = Connection::open(global)?;
     if let Err(error) = ask(&mut connection, request) {
         notice(format_args!("warning: the backup is complete, but the cluster has not noted its time: {error}"));
@@ -229,7 +231,7 @@ fn copy_from_any_source(
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
         Destination::Plain(target) => Some(Writer::open(target, &arguments.recipient)?),
-        Destination::Base(_, followed) if followed == cluster => None,
+        Destination::Base(_, archived_cluster) if archived_cluster == cluster => None,
         Destination::Base(..) => return Err(unreachable("another cluster answers at these addresses".to_owned())),
     };
     let mut clock = Clock::default();

@@ -85,7 +85,7 @@ impl Client {
         Ok(Self { agent: config.build().into(), bucket, credentials })
     }
 
-    /// Fails unless the status means success.
+    /// Signs and sends a request, and retries after a temporary failure. Fails unless the HTTP status means success.
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     fn send<'a, A: S3Action<'a>>(&self, action: &A, body: &[u8]) -> io::Result<Response<Body>> {
         let mut delays = RETRY_DELAYS.into_iter();

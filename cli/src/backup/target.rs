@@ -48,27 +48,27 @@ impl Target {
             return Ok(Self::Object(object));
         }
         let invalid = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
-        let found = fs::metadata(path).ok();
-        if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
+        let existing = fs::metadata(path).ok();
+        if path.as_os_str() == "-" || existing.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
         }
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
-        match found {
-            found if is_directory_name || found.as_ref().is_some_and(Metadata::is_dir) => {
+        match existing {
+            existing if is_directory_name || existing.as_ref().is_some_and(Metadata::is_dir) => {
                 invalid(format!("is a directory. Specify a file in it, such as {}", path.join("ios.backup").display()))
             }
-            Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
+            Some(existing) if existing.file_type().is_fifo() || existing.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
             }
             // An empty file is safe to overwrite; `mktemp` creates such files.
-            Some(found) if !found.is_file() || found.len() > 0 && !holds_backup(path) => {
+            Some(existing) if !existing.is_file() || existing.len() > 0 && !holds_backup(path) => {
                 invalid("exists and is not a backup. Choose another name".to_owned())
             }
             _ => {
-                let follow = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
-                let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
-                let last = last.filter(|last| !last.is_symlink()).inspect(|last| remove_abandoned(last));
-                last.map_or_else(|| invalid("is a loop of symbolic links".to_owned()), |last| Ok(Self::File(last)))
+                let follow_link = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
+                let resolved = std::iter::successors(Some(path.to_owned()), follow_link).take(LINKS_MAX).last();
+                let resolved = resolved.filter(|file| !file.is_symlink()).inspect(|file| remove_abandoned(file));
+                resolved.map_or_else(|| invalid("is a loop of symbolic links".to_owned()), |file| Ok(Self::File(file)))
             }
         }
     }

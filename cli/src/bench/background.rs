@@ -147,8 +147,8 @@ impl Worker {
                 let operation = self.submit(&[Operation::put(&key("watched", 0), b"value")]);
                 self.pending_writes.insert(operation);
             }
-            let limit = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
-            self.poll(limit.min(now + Span::millis(100)))?;
+            let wake_at = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
+            self.poll(wake_at.min(now + Span::millis(100)))?;
         }
         let end = self.driver.now() + Span::secs(2);
         while self.missing_events() > 0 && self.driver.now() < end {

@@ -67,10 +67,12 @@ impl Servers {
         };
         let sockets_per_member: Vec<Vec<u64>> =
             addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
-        let holders = holders(&sockets_per_member.concat().into_iter().collect());
-        let found_members =
-            sockets_per_member.iter().filter(|sockets| sockets.iter().any(|inode| holders.contains_key(inode))).count();
-        Self { pids: holders.into_values().collect(), found_members, members: addresses.len() }
+        let socket_owners = socket_owners(&sockets_per_member.concat().into_iter().collect());
+        let found_members = sockets_per_member
+            .iter()
+            .filter(|sockets| sockets.iter().any(|inode| socket_owners.contains_key(inode)))
+            .count();
+        Self { pids: socket_owners.into_values().collect(), found_members, members: addresses.len() }
     }
 
     pub fn of(cluster: &LocalCluster) -> Self {
@@ -133,8 +135,8 @@ fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
 }
 
 /// Maps each of these socket inodes to the id of the process that has it open.
-fn holders(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
-    let mut holders = BTreeMap::new();
+fn socket_owners(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
+    let mut socket_owners = BTreeMap::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     for pid in processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()) {
         for file in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
@@ -142,11 +144,11 @@ fn holders(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
             let name = target.as_ref().and_then(|target| target.to_str());
             let socket = name.and_then(|name| name.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok());
             if let Some(socket) = socket.filter(|socket| sockets.contains(socket)) {
-                holders.insert(socket, pid);
+                socket_owners.insert(socket, pid);
             }
         }
     }
-    holders
+    socket_owners
 }
 
 /// Nanoseconds of processor time of one process, in user and system mode.

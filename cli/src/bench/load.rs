@@ -182,13 +182,13 @@ enum Phase {
     },
     Measuring {
         since: Time,
-        /// The reading at the start of the measurement window.
+        /// The processor time that was used before the measurement window began.
         cpu_time: CpuTime,
     },
     /// Waits for requests in flight; sends no new ones.
     Draining {
-        /// When the measurement window ended. It is not a deadline for this phase.
-        until: Time,
+        /// When the measurement window ended.
+        window_end: Time,
     },
 }
 
@@ -233,8 +233,8 @@ impl<'a> Generator<'a> {
                 let (done, total) = self.progress(now);
                 on_progress(done, total);
             }
-            let limit = [self.next_due(), self.phase_deadline(), Some(progress_at)].into_iter().flatten().min();
-            self.driver.turn(limit).map_err(poll_failed)?;
+            let wake_at = [self.next_due(), self.phase_deadline(), Some(progress_at)].into_iter().flatten().min();
+            self.driver.turn(wake_at).map_err(poll_failed)?;
             completions.extend(self.driver.completions());
             for completion in completions.drain(..) {
                 self.handle_completion(completion)?;
@@ -282,7 +282,7 @@ impl<'a> Generator<'a> {
         self.measurement.window = until.since(since);
         self.measurement.cpu_time = self.servers.cpu_time().since(cpu_time_at_start);
         self.measurement.unsent_requests = self.schedule.unsent_requests(until);
-        self.phase = Phase::Draining { until };
+        self.phase = Phase::Draining { window_end: until };
     }
 
     fn send_request(&mut self, due: Time, now: Time) {
@@ -309,7 +309,7 @@ impl<'a> Generator<'a> {
                 Length::Time(length) => completion.at >= since && completion.at < since + length,
                 Length::Requests(_) => request.number.is_some(),
             },
-            Phase::Draining { until } => completion.at < until,
+            Phase::Draining { window_end } => completion.at < window_end,
         };
         let succeeded = matches!(completion.outcome, Outcome::Done { .. });
         if succeeded && is_in_window {

@@ -14,7 +14,7 @@ const QUANTILES: [(&str, f64); 5] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), 
 
 /// A histogram for durations from 100 ns to one minute, with a precision of 0.1 %.
 pub fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds make sense")
+    Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds are valid")
 }
 
 /// Prints one row per histogram.

@@ -81,8 +81,10 @@ impl Authority {
         for ca in [CLIENT_CA, PEER_CA] {
             let key = new_key()?;
             authority.write(&format!("authority/{ca}.key"), &key.serialize_pem())?;
-            authority
-                .write(&format!("trust/{ca}.crt"), &ca_params(ca, &key).self_signed(&key).map_err(failed)?.pem())?;
+            authority.write(
+                &format!("trust/{ca}.crt"),
+                &ca_params(ca, &key).self_signed(&key).map_err(certificate_error)?.pem(),
+            )?;
         }
         authority.write("trust/admitted", "# New members that may join, one on each line: ID HOST\n")?;
         authority.write(ISSUED, "")?;
@@ -123,7 +125,7 @@ impl Authority {
         let serial = random().map_err(|error| CommandError::system("generate a random number", error))? >> 1;
         params.serial_number = Some(serial_number(serial));
         let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.issuer(ca)?).map_err(failed)?;
+        let certificate = params.signed_by(&key, &self.issuer(ca)?).map_err(certificate_error)?;
         self.write(ISSUED, &format!("{}{serial:032x} {ca} {name}\n", self.read(ISSUED)?))?;
         self.write(&format!("{stem}.key"), &key.serialize_pem())?;
         self.write(&format!("{stem}.crt"), &certificate.pem())
@@ -132,14 +134,15 @@ impl Authority {
     /// Revokes all certificates that were issued for a user or a member so far. Returns how many.
     pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
         let (issued, revoked) = (self.read(ISSUED)?, self.read(REVOKED)?);
-        let own: Vec<&str> = issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
-        if own.is_empty() {
+        let lines_to_revoke: Vec<&str> =
+            issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
+        if lines_to_revoke.is_empty() {
             let why = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
             return Err(CommandError::new(Exit::Usage, why));
         }
-        let all: BTreeSet<&str> = revoked.lines().chain(own.iter().copied()).collect();
-        self.write_revoked(&all.into_iter().flat_map(|line| [line, "\n"]).collect::<String>())?;
-        Ok(own.len())
+        let all_revoked: BTreeSet<&str> = revoked.lines().chain(lines_to_revoke.iter().copied()).collect();
+        self.write_revoked(&all_revoked.into_iter().flat_map(|line| [line, "\n"]).collect::<String>())?;
+        Ok(lines_to_revoke.len())
     }
 
     /// Writes the list of revoked certificates, and a signed revocation list for each authority.
@@ -166,7 +169,7 @@ impl Authority {
                 revoked_certs,
                 key_identifier_method: KeyIdMethod::Sha256,
             };
-            lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(failed)?;
+            lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(certificate_error)?;
         }
         self.write(REVOKED, lines)?;
         self.write("trust/revoked.crl", &lists)
@@ -200,21 +203,21 @@ impl Authority {
     }
 }
 
-fn failed(error: rcgen::Error) -> CommandError {
+fn certificate_error(error: rcgen::Error) -> CommandError {
     CommandError::system("make a certificate", error)
 }
 
 /// Generates a P-256 key. Handshakes with P-384 are many times slower.
 fn new_key() -> Result<KeyPair, CommandError> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(certificate_error)
 }
 
 fn serial_number(serial: u128) -> SerialNumber {
     SerialNumber::from_slice(&serial.to_be_bytes())
 }
 
-/// A certificate for `name` that is valid from now on.
-fn named(name: &str, days: u32) -> CertificateParams {
+/// The parameters that all certificates have: the common name `name`, and a validity of `days` from now.
+fn base_params(name: &str, days: u32) -> CertificateParams {
     let (mut params, now) =
         (CertificateParams::default(), date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()));
     params.distinguished_name = DistinguishedName::new();
@@ -227,21 +230,22 @@ fn named(name: &str, days: u32) -> CertificateParams {
 /// same file have different names.
 fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
     let suffix: String = key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = named(&format!("Ios {ca} {suffix}"), DAYS_MAX);
+    let mut params = base_params(&format!("Ios {ca} {suffix}"), DAYS_MAX);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
+/// The parameters of a certificate for a member or a user.
 fn params(
     name: &str,
     hosts: BTreeSet<&str>,
     usages: &[ExtendedKeyUsagePurpose],
     days: u32,
 ) -> Result<CertificateParams, CommandError> {
-    let mut params = named(name, days);
+    let mut params = base_params(name, days);
     let hosts = Vec::from_iter(hosts.into_iter().map(str::to_owned));
-    params.subject_alt_names = CertificateParams::new(hosts).map_err(failed)?.subject_alt_names;
+    params.subject_alt_names = CertificateParams::new(hosts).map_err(certificate_error)?.subject_alt_names;
     (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
     (params.key_usages, params.extended_key_usages) = (vec![KeyUsagePurpose::DigitalSignature], usages.to_vec());
     Ok(params)

@@ -72,8 +72,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     tree::adopt_orphans()?;
     // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. A group of its own would break a command of the form `setsid
-    // PROGRAM`: as a group leader, `setsid` forks and exits at once.
+    // The command stays in the guard's process group. A group of its own would break a command of the form
+    // `setsid PROGRAM`: as a group leader, `setsid` forks and exits at once.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
-//! ``` The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and
+//! ```
+//! The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and
 //! the socket closes. If the guard is suspended, the parent resumes it. If the guard is killed, the parent kills the
 //! remaining processes. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
@@ -222,7 +223,7 @@ fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     };
     let (descriptors, mut space) = ([stdin.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut control = SendAncillaryBuffer::new(&mut space);
-    assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "the space is for one descriptor");
+    assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "the buffer has room for one descriptor");
     sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     Ok(())
 }

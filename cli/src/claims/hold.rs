@@ -146,7 +146,7 @@ impl Holder<'_> {
                 Ok(ClaimEvent::Signal(signal)) => {
                     notice(format_args!("{} ignored: no command runs", signals::name(signal)))
                 }
-                Ok(ClaimEvent::ClusterReplaced(_)) => unreachable!("there is no registration"),
+                Ok(ClaimEvent::ClusterReplaced(_)) => unreachable!("only `ios register` sends this event"),
                 Err(_) if check_at < wait_deadline => {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -231,7 +231,7 @@ impl Holder<'_> {
                     }
                 }
                 ClaimEvent::Report(_) => {}
-                ClaimEvent::ClusterReplaced(_) => unreachable!("there is no registration"),
+                ClaimEvent::ClusterReplaced(_) => unreachable!("only `ios register` sends this event"),
                 ClaimEvent::Signal(signal) => command.signal(signal),
                 ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
                 ClaimEvent::Command(CommandEvent::Survivors(names)) => {

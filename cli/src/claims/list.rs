@@ -78,7 +78,7 @@ fn rows(queue: &Queue<'_>, now: UnixTime) -> Vec<Vec<String>> {
 
 fn to_json(queue: &Queue<'_>, now: UnixTime) -> Value {
     let with_bytes = |mut value: Value, name, bytes: &[u8]| {
-        insert_bytes(value.as_object_mut().expect("written as an object"), name, bytes);
+        insert_bytes(value.as_object_mut().expect("the value is a JSON object"), name, bytes);
         value
     };
     let participant = |it: Participant<'_>| {

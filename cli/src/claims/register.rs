@@ -94,7 +94,7 @@ fn supervise(
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }
-            ClaimEvent::Report(_) => unreachable!("there is no claim"),
+            ClaimEvent::Report(_) => unreachable!("`ios register` runs no claim that could report"),
         }
     }
 }

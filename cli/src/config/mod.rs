@@ -130,7 +130,7 @@ impl ClusterFile {
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
-        let mut tables: toml::Table = text.parse().expect("it was read just now");
+        let mut tables: toml::Table = text.parse().expect("the same text was just parsed successfully");
         tables.remove("member");
         tables.remove("tls");
         if let Some(toml::Value::Table(node)) = tables.get_mut("node") {
@@ -205,15 +205,15 @@ impl ClusterFile {
         Ok(())
     }
 
-    /// Adds the other members of a running cluster from its roster, so that the new member `me` can find them. A member
+    /// Adds the other members of a running cluster from its roster, so that `new_member` can find them. A member
     /// that this file already lists with the same client address is left unchanged, because its peer address in the
     /// file might point to a proxy.
-    pub fn add_members(&mut self, me: NodeId, roster: &Roster) {
-        for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != me) {
+    pub fn add_members(&mut self, new_member: NodeId, roster: &Roster) {
+        for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != new_member) {
             if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()
                 && self.member(*id).is_none_or(|listed| listed.client != client)
             {
-                self.members.retain(|listed| listed.id == me || listed.id != *id && listed.peer != peer);
+                self.members.retain(|listed| listed.id == new_member || listed.id != *id && listed.peer != peer);
                 self.members.push(MemberConfig { id: *id, peer, client, ..MemberConfig::default() });
             }
         }

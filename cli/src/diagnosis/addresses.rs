@@ -61,15 +61,15 @@ pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis
         return Some((error.to_owned(), advice.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
-    let next = if member.node.is_some() {
-        let mut next =
+    let next_step = if member.node.is_some() {
+        let mut next_step =
             start(member).preceded_by("if its `client` address is right, find the process there and stop it");
-        next.commands.insert(0, find_listener(port));
-        next
+        next_step.commands.insert(0, find_listener(port));
+        next_step
     } else {
         "specify the `client` address of a member with --endpoints".into()
     };
-    Some((format!("this is {error}"), next))
+    Some((format!("this is {error}"), next_step))
 }
 
 /// Advice for a member that its peers can reach, although this machine cannot connect to its client port.

@@ -84,14 +84,14 @@ pub(super) fn bootstrapping(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {
-    let (id, running) = (subject.status.node.0, other_endpoint(subject.member, subject.members));
+    let (id, endpoint) = (subject.status.node.0, other_endpoint(subject.member, subject.members));
     if !subject.status.members.contains(&subject.status.node) {
-        let add = format!("ios member add {id} --endpoints {running}");
+        let add = format!("ios member add {id} --endpoints {endpoint}");
         return format!("a removed member stops automatically; to add a new member: `{add}`").into();
     }
     format!(
         "with `--replace` or `replace = \"auto\"` it replaces the lost disk automatically, and its log says when; \
-         to make it a voter now: `ios member replace {id} --endpoints {running}`"
+         to make it a voter now: `ios member replace {id} --endpoints {endpoint}`"
     )
     .into()
 }

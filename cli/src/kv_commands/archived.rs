@@ -108,22 +108,24 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
 }
 
 impl Search<'_> {
+    /// Whether this period may hold changes that are still to be printed.
     fn needs(&self, Period { start, end }: Period) -> bool {
         self.query.limit > 0 && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))
     }
 
     /// Prints the changes of one period, going backwards from base to base. For a key that changes often, the newest
-    /// segments are enough to reach the limit. For a key that rarely changes, the stride keeps doubling, so only a few
-    /// bases are loaded.
+    /// segments are enough to reach the limit. For a key that rarely changes, each replay spans twice as many bases as
+    /// the previous one, so only a few bases are loaded.
     fn print(&mut self, Period { start, mut end }: Period) -> Result<(), CommandError> {
-        let (after, mut stride) = (self.after, 1);
+        let (after, mut bases_per_replay) = (self.after, 1);
         let mut bases: Vec<_> = self.catalog.bases.range(start..=end).filter(|it| self.until.reaches(**it)).collect();
         bases.drain(..bases.iter().rposition(|base| after.is_some_and(|it| it.reaches(**base))).unwrap_or(0));
-        while let Some(&start) = bases.drain(bases.len().saturating_sub(stride)..).next()
+        while let Some(&start) = bases.drain(bases.len().saturating_sub(bases_per_replay)..).next()
             && self.needs(Period { start, end })
         {
             let until = if self.until.reaches(end) { Until::Revision(end.revision) } else { self.until };
-            stride = if self.print_from(start, until)? < SMALL_HISTORY_BYTES { stride * 2 } else { 1 };
+            bases_per_replay =
+                if self.print_from(start, until)? < SMALL_HISTORY_BYTES { bases_per_replay * 2 } else { 1 };
             end = start;
         }
         Ok(())
@@ -146,13 +148,13 @@ impl Search<'_> {
                 false => base.revision.next(),
             };
             history::read_pages(&mut connect(self.global, backup)?, ChangeQuery { first, ..self.query }, |changes| {
-                let is_new = |it: &StampedEvent<'_>| {
+                let is_in_range = |it: &StampedEvent<'_>| {
                     !after.is_some_and(|after| after.includes(it.stamp.time, it.event.revision))
                 };
-                let (new, old) = changes.split_at(changes.partition_point(is_new));
-                needs_older &= old.is_empty();
-                self.query.limit -= new.len() as u32;
-                self.printer.print(new)
+                let (in_range, too_old) = changes.split_at(changes.partition_point(is_in_range));
+                needs_older &= too_old.is_empty();
+                self.query.limit -= in_range.len() as u32;
+                self.printer.print(in_range)
             })?;
             until = Until::Revision(Revision(oldest.0.saturating_sub(1)));
         }

@@ -28,6 +28,7 @@ pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>,
     }
 }
 
+/// Implements `--dry-run`: lists the keys that the command would delete.
 pub fn list(
     connection: &mut Connection,
     global: &Global,

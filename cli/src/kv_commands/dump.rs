@@ -295,12 +295,12 @@ impl<'f> Reader<'f> {
 
 /// Opens a file so that it can be read twice. A pipe or standard input (`-`) is first copied to a temporary file.
 fn open_seekable(path: &Path) -> Result<File, CommandError> {
-    let failed = |error| CommandError::system(&format!("read {}", path.display()), error);
+    let read_error = |error| CommandError::system(&format!("read {}", path.display()), error);
     let mut input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())
     } else {
-        let file = File::open(path).map_err(failed)?;
-        if file.metadata().map_err(failed)?.is_file() {
+        let file = File::open(path).map_err(read_error)?;
+        if file.metadata().map_err(read_error)?.is_file() {
             return Ok(file);
         }
         Box::new(file)
@@ -312,7 +312,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
     let removed = std::fs::remove_dir_all(&directory);
     let mut file = file.map_err(|error| CommandError::system(&format!("make {}", copy.display()), error))?;
     removed.map_err(|error| CommandError::system(&format!("remove {}", directory.display()), error))?;
-    io::copy(&mut input, &mut file).map_err(failed)?;
+    io::copy(&mut input, &mut file).map_err(read_error)?;
     Ok(file)
 }
 
@@ -450,14 +450,14 @@ impl Import<'_> {
     /// they have their full TTL.
     fn renew_leases(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
-        let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
+        let (file_leases, store_leases): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
-        if !new.is_empty() {
-            let leases = encode_list(&new);
+        if !store_leases.is_empty() {
+            let leases = encode_list(&store_leases);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(&refresh)?;
             let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected_answer()) };
-            for (lease, _) in old.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO) {
+            for (lease, _) in file_leases.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO) {
                 self.leases.remove(lease);
             }
         }
@@ -466,10 +466,10 @@ impl Import<'_> {
         let grants = missing.iter().map(|(_, ttl)| request(&[Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }]));
         let answers = self.connection.ask_all(Access::Write, grants)?;
         for ((lease, _), answer) in missing.iter().zip(answers) {
-            let OperationReply::Granted { lease: new, .. } = outcome_of(&answer.reply)? else {
+            let OperationReply::Granted { lease: granted, .. } = outcome_of(&answer.reply)? else {
                 return Err(unexpected_answer());
             };
-            self.leases.insert(*lease, new);
+            self.leases.insert(*lease, granted);
         }
         Ok(())
     }

@@ -304,13 +304,13 @@ impl Import<'_> {
         let (mut changes, mut bytes, request_bytes) = (Changes::new(), 0, Limits::default().request_bytes_max);
         for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
-            let added: usize =
+            let revision_bytes: usize =
                 entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
-            if bytes + added > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
+            if bytes + revision_bytes > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes), request_bytes)?;
                 bytes = 0;
             }
-            bytes += added;
+            bytes += revision_bytes;
             changes.extend(entries().map(|(kind, entry)| {
                 let state = if kind == EventType::Put { state_of(&entry) } else { None };
                 (entry.key, state)
@@ -448,7 +448,7 @@ impl Import<'_> {
 }
 
 fn request(operations: &[Operation<'_>]) -> Bytes {
-    encode(operations).expect("it is a valid request")
+    encode(operations).expect("the operations form a valid request")
 }
 
 /// The smallest possible key after `key`.

@@ -22,8 +22,11 @@ const SHOWN_BYTES: u32 = 60;
 pub(super) struct End {
     /// The highest revision that was read.
     pub last: Revision,
+    /// The history before this revision is compacted.
     oldest: Revision,
+    /// Whether the cluster records the times and authors of changes.
     has_times: bool,
+    /// Whether the query's limit ended the reading, so that more changes may follow.
     is_limited: bool,
 }
 
@@ -51,6 +54,7 @@ pub(super) fn read_pages(
 pub(super) struct Printer {
     format: Format,
     widths: [usize; 6],
+    /// True until the first change is printed.
     pub is_empty: bool,
 }
 

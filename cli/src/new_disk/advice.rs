@@ -75,8 +75,8 @@ pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) 
 /// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
 fn replacement_advice(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
-    let running = others.clone().find(|address| ask_status(at(address.as_str()), STATUS_TIMEOUT).is_ok());
-    let join_command = format!("{} --join {} --replace", command.text()?, quoted(running.or(others.next())?));
+    let running_address = others.clone().find(|address| ask_status(at(address.as_str()), STATUS_TIMEOUT).is_ok());
+    let join_command = format!("{} --join {} --replace", command.text()?, quoted(running_address.or(others.next())?));
     let data = absolute_text(command.data)?;
     let data = data.trim_end_matches('/');
     let line = match leftovers {

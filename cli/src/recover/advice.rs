@@ -15,24 +15,24 @@ use iosdb_core::{Configuration, NodeSet, message::Storage};
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
-    let gone: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
+    let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
     // advised, because it would stop that member.
     let runs_without_directory = |member: &PolledMember| {
         member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
-    if gone.is_empty() || members.iter().any(runs_without_directory) {
+    if lost_members.is_empty() || members.iter().any(runs_without_directory) {
         return None;
     }
     let configuration = Configuration::new(in_force(global).ok()?.draft).ok()?;
     let quorums = configuration.quorums();
-    let others = quorums.members().difference(gone);
-    let is_quorum_lost = !quorums.has_phase1_quorum(others) || !quorums.has_phase2_quorum(others);
-    is_quorum_lost.then(|| recovery_finding(gone, members))
+    let remaining_members = quorums.members().difference(lost_members);
+    let is_quorum_lost = !quorums.has_phase1_quorum(remaining_members) || !quorums.has_phase2_quorum(remaining_members);
+    is_quorum_lost.then(|| recovery_finding(lost_members, members))
 }
 
 /// A finding with the commands that make a new cluster from the disks of the members that still answer.
-fn recovery_finding(gone: NodeSet, members: &[PolledMember]) -> Finding {
+fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding {
     let survivors = members.iter().filter(|member| member.answer.is_ok());
     let survivors: Vec<&StartInfo> = survivors.filter_map(|member| member.start.as_ref()).collect();
     let program = quoted(&program());
@@ -55,7 +55,7 @@ fn recovery_finding(gone: NodeSet, members: &[PolledMember]) -> Finding {
         is_current: true,
         description: format!(
             "nothing is committed: the data of {} is gone, and the rest are not a quorum",
-            member_names(gone)
+            member_names(lost_members)
         ),
         next_step: format!(
             "if that data cannot be brought back, make a new cluster from the disks that are left.{copy_advice} Each \

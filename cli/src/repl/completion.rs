@@ -38,12 +38,12 @@ impl LineHelper {
         Self { verbs: verbs.chain(["help", "exit"]).collect(), root, connection, hinter: HistoryHinter::new() }
     }
 
-    /// The completions of the word `partial`. `before` holds the earlier words of the same command.
-    fn candidates(&self, before: &[String], partial: &str) -> BTreeSet<String> {
+    /// The completions of the word `partial`. `earlier_words` are the words before it in the same command.
+    fn candidates(&self, earlier_words: &[String], partial: &str) -> BTreeSet<String> {
         let matching =
             |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(partial)).map(Into::into).collect();
         let Self { root, connection, .. } = self;
-        let mut words = before.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
+        let mut words = earlier_words.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
             return matching(subcommands(root).chain(self.verbs.iter().copied()).collect());
         };
@@ -143,7 +143,7 @@ fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
 /// Splits an unfinished line. Returns the finished words of its last command, the byte offset of the unfinished word,
 /// and that word's text.
 fn split(line: &str) -> (Vec<String>, usize, String) {
-    let (mut before, mut start, mut word, mut quote) = (Vec::<String>::new(), 0, String::new(), None);
+    let (mut earlier_words, mut start, mut word, mut quote) = (Vec::<String>::new(), 0, String::new(), None);
     let mut characters = line.char_indices().peekable();
     while let Some((at, character)) = characters.next() {
         match (quote, character) {
@@ -155,16 +155,16 @@ fn split(line: &str) -> (Vec<String>, usize, String) {
             (None, ' ') => {
                 let is_branch = ["then", "else"].contains(&&line[start..at]) && line.contains("if ");
                 if line[start..at].ends_with(';') || is_branch {
-                    before.clear();
+                    earlier_words.clear();
                 } else if at > start {
-                    before.push(word.clone());
+                    earlier_words.push(word.clone());
                 }
                 (start, word) = (at + 1, String::new());
             }
             _ => word.push(character),
         }
     }
-    (before, start, word)
+    (earlier_words, start, word)
 }
 
 impl Helper for LineHelper {}
@@ -183,8 +183,8 @@ impl Completer for LineHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let (before, start, partial) = split(&line[..position]);
-        Ok((start, self.candidates(&before, &partial).into_iter().collect()))
+        let (earlier_words, start, partial) = split(&line[..position]);
+        Ok((start, self.candidates(&earlier_words, &partial).into_iter().collect()))
     }
 }
 

@@ -67,8 +67,9 @@ impl Surveyor {
     fn connect(&mut self) -> io::Result<DirectConnection> {
         let mut connection = DirectConnection::to_member(self.cluster, &at(self.endpoints[0].as_str()), self.timeout)?;
         if let ClientResponse::Members { members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
-            let new: Vec<_> = members.into_values().filter(|address| !self.endpoints.contains(address)).collect();
-            self.endpoints.splice(1..1, new);
+            let new_endpoints: Vec<_> =
+                members.into_values().filter(|address| !self.endpoints.contains(address)).collect();
+            self.endpoints.splice(1..1, new_endpoints);
         }
         Ok(connection)
     }

@@ -39,9 +39,9 @@ fn follow(mut surveyor: Surveyor, first: TopResponse, interval: Span, rows_max: 
         let text = match answer {
             Ok(top) => {
                 let lines = terminal_size().map_or(usize::MAX, |(lines, _)| lines);
-                let room = lines.saturating_sub(FRAME_LINES + top.missing.len()) / 2;
+                let rows_per_table = lines.saturating_sub(FRAME_LINES + top.missing.len()) / 2;
                 let missing: String = top.missing.iter().map(|member| describe_missing(member) + "\n").collect();
-                format!("{missing}\n{}", tables(&top, rows_max.min(room.max(1))))
+                format!("{missing}\n{}", tables(&top, rows_max.min(rows_per_table.max(1))))
             }
             Err(CommandError { exit: Exit::Unreachable, message }) => message.replace("; ", "\n"),
             Err(error) => return Err(error),
@@ -64,6 +64,7 @@ fn tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) 
     format!("{clients}\n{}", table(&heading, prefixes.iter().take(rows_max).map(prefix), prefixes.len()))
 }
 
+/// The cells under [`TRAFFIC_HEADING`]. `traffic` has rates per minute, and the cells show rates per second.
 fn cells(traffic: Option<Traffic>) -> Vec<String> {
     let it = traffic.unwrap_or_default();
     let rate = |rate| format!("{:.*}", usize::from((1..600).contains(&rate)), per_second(rate));

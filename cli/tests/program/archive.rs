@@ -14,7 +14,7 @@ use iosdb_core::{
 use iosdb_store::archive::Object;
 use std::{fs, path::PathBuf, process::Command};
 
-const QUICKLY: &str = "--flush-every 50ms";
+const FLUSH_OFTEN: &str = "--flush-every 50ms";
 
 fn start(settings: &str) -> (Cluster, Archive) {
     let cluster = Cluster::start(1, settings);
@@ -38,7 +38,7 @@ fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
 #[test]
 fn compacted_values_come_back_from_the_archive() {
     let (mut cluster, archive) = start("");
-    let follower = archive.follow(&cluster, QUICKLY);
+    let follower = archive.follow(&cluster, FLUSH_OFTEN);
     cluster.ios(&["put", "conf/a", "second"]);
     cluster.ios(&["put", "leased", "1", "--ttl", "1h"]);
     let (before, export) = (moment(), cluster.ios(&["export"]));
@@ -76,18 +76,18 @@ fn compacted_values_come_back_from_the_archive() {
 #[test]
 fn a_damaged_or_missing_segment_is_never_skipped() {
     let (cluster, archive) = start("");
-    let follower = archive.follow(&cluster, QUICKLY);
+    let follower = archive.follow(&cluster, FLUSH_OFTEN);
     for value in ["second", "third"] {
         cluster.ios(&["put", "conf/a", value]);
         archive.catch_up(&cluster);
     }
     drop(follower);
     let with_revision = |revision| {
-        let has_it = |object: &Object| match object {
+        let has_revision = |object: &Object| match object {
             Object::Segment(it) => it.start.revision.0 < revision && revision <= it.end.revision.0,
             Object::Base(_) => false,
         };
-        objects(&archive).find(|(object, _)| has_it(object)).unwrap().1
+        objects(&archive).find(|(object, _)| has_revision(object)).unwrap().1
     };
     let (segment, other) = (with_revision(3), fs::read(with_revision(4)).unwrap());
     for (content, why) in [(&other[..], "is damaged"), (&fs::read(&segment).unwrap()[..30], "is cut off")] {
@@ -101,7 +101,7 @@ fn a_damaged_or_missing_segment_is_never_skipped() {
     archive.expect(&cluster, "restore TARGET --id 0 --data new", 4, "The last state before the gap is --at 2");
     archive.expect(&cluster, "history conf/a --archive TARGET", 0, "has a gap");
     assert!(!cluster.root.path().join("new").exists());
-    let _follower = archive.follow(&cluster, QUICKLY);
+    let _follower = archive.follow(&cluster, FLUSH_OFTEN);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
     archive.expect(&cluster, "get conf/a --archive TARGET --at 3", 4, "it has a gap");
 }
@@ -109,7 +109,7 @@ fn a_damaged_or_missing_segment_is_never_skipped() {
 #[test]
 fn pruning_deletes_old_objects_and_no_other_file() {
     let (cluster, archive) = start("");
-    drop(archive.follow(&cluster, QUICKLY));
+    drop(archive.follow(&cluster, FLUSH_OFTEN));
     let (old, notes): (Vec<_>, _) = (objects(&archive).collect(), PathBuf::from(&archive.target).join("notes.base"));
     fs::write(&notes, "of somebody else").unwrap();
     cluster.ios(&["put", "conf/a", "second"]);
@@ -123,13 +123,13 @@ fn pruning_deletes_old_objects_and_no_other_file() {
 #[test]
 fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive() {
     let (mut cluster, archive) = start("");
-    drop(archive.follow(&cluster, QUICKLY));
+    drop(archive.follow(&cluster, FLUSH_OFTEN));
     let (data, copy) = (cluster.data(0), cluster.root.path().join("copy"));
     cluster.kill(0);
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     cluster.start_member(0);
     archive.expect(&cluster, "put conf/a lost", 0, "OK");
-    drop(archive.follow(&cluster, QUICKLY));
+    drop(archive.follow(&cluster, FLUSH_OFTEN));
     cluster.kill(0);
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).unwrap();
     cluster.start_member(0);
@@ -144,7 +144,7 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
 #[test]
 fn a_backup_with_a_later_date_is_used_only_if_its_state_is_no_older() {
     let (cluster, archive) = start("");
-    let (follower, backup) = (archive.follow(&cluster, QUICKLY), "backup TARGET/ios-21000101T000000Z.backup");
+    let (follower, backup) = (archive.follow(&cluster, FLUSH_OFTEN), "backup TARGET/ios-21000101T000000Z.backup");
     archive.expect(&cluster, backup, 0, "revision 2");
     cluster.ios(&["put", "conf/a", "second"]);
     archive.catch_up(&cluster);
@@ -158,7 +158,7 @@ fn a_backup_with_a_later_date_is_used_only_if_its_state_is_no_older() {
 #[test]
 fn a_history_that_needs_several_replays_has_each_change_once() {
     let (cluster, archive) = start("");
-    let follower = archive.follow(&cluster, QUICKLY);
+    let follower = archive.follow(&cluster, FLUSH_OFTEN);
     fs::write(cluster.root.path().join("value"), vec![b'v'; 1_500_000]).unwrap();
     for _ in 0..96 {
         archive.expect(&cluster, "put conf/a --file value", 0, "OK");

@@ -42,19 +42,19 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     cluster.ios(&["put", "a", "1"]);
     let leader = cluster.leader();
     let before = disks(&cluster.ios(&["member", "ls"]));
-    let away = (leader + 1) % 3;
+    let absent_member = (leader + 1) % 3;
     let unmounted = cluster.root.path().join("unmounted");
-    cluster.kill(away);
-    fs::rename(cluster.data(away), &unmounted).unwrap();
-    cluster.start_member(away);
-    await_log(&cluster, away, "the old disk must stay silent for 600s");
-    assert_eq!(get(cluster.http_address(away), "/readyz").0, 503);
-    cluster.kill(away);
-    fs::remove_dir_all(cluster.data(away)).unwrap();
-    fs::rename(&unmounted, cluster.data(away)).unwrap();
-    cluster.start_member(away);
+    cluster.kill(absent_member);
+    fs::rename(cluster.data(absent_member), &unmounted).unwrap();
+    cluster.start_member(absent_member);
+    await_log(&cluster, absent_member, "the old disk must stay silent for 600s");
+    assert_eq!(get(cluster.http_address(absent_member), "/readyz").0, 503);
+    cluster.kill(absent_member);
+    fs::remove_dir_all(cluster.data(absent_member)).unwrap();
+    fs::rename(&unmounted, cluster.data(absent_member)).unwrap();
+    cluster.start_member(absent_member);
     eventually("the old disk is back", || disks(&cluster.ios(&["member", "ls"])) == before);
-    assert_both_vote(&mut cluster, away, leader);
+    assert_both_vote(&mut cluster, absent_member, leader);
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub fn assert_command_refused(command: &mut Command, code: i32, words: &[&str]) 
     for word in words {
         assert!(errors[0].contains(word), "{command:?} does not say \"{word}\": {stderr}");
     }
-    assert!(output.stdout.is_empty(), "nothing on stdout");
+    assert!(output.stdout.is_empty(), "a refused command must print nothing on stdout");
 }
 
 /// Writes a configuration with one member, on addresses that no other test uses.
@@ -271,7 +271,7 @@ fn unanswered_transfer_is_not_retried() {
         assert_eq!(fake_member.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
-    assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the other member got no command");
+    assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the other member must get no connection");
     assert_refused(
         &["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"],
         6,

@@ -82,15 +82,16 @@ fn writes_update_log_disk_and_size_metrics() {
 fn member_failures_update_leader_and_peer_metrics() {
     // A long election timeout, so that the last write reaches the leader before it steps down, even on a busy machine.
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = '2s'");
-    let old = cluster.leader();
-    let others = [(old + 1) % 3, (old + 2) % 3];
+    let old_leader = cluster.leader();
+    let others = [(old_leader + 1) % 3, (old_leader + 2) % 3];
     let label = |name: &str, id: u8| format!("{name}=\"{}\"", id + 1);
     eventually("a write succeeds", || others.iter().all(|id| call(&cluster, *id, "kv/put", PUT) == 200));
     for id in others {
-        let round_trips = || value(&cluster, old, "etcd_network_peer_round_trip_time_seconds_sum", &label("To", id));
+        let round_trips =
+            || value(&cluster, old_leader, "etcd_network_peer_round_trip_time_seconds_sum", &label("To", id));
         eventually("a heartbeat is acknowledged", || round_trips() > 0.0);
-        assert!(value(&cluster, old, "etcd_network_peer_sent_bytes_total", &label("To", id)) > 0.0);
-        assert!(value(&cluster, id, "etcd_network_peer_received_bytes_total", &label("From", old)) > 0.0);
+        assert!(value(&cluster, old_leader, "etcd_network_peer_sent_bytes_total", &label("To", id)) > 0.0);
+        assert!(value(&cluster, id, "etcd_network_peer_received_bytes_total", &label("From", old_leader)) > 0.0);
         assert_eq!(
             ["has", "is"].map(|verb| value(&cluster, id, &format!("etcd_server_{verb}_leader"), "")),
             [1.0, 0.0]
@@ -98,25 +99,25 @@ fn member_failures_update_leader_and_peer_metrics() {
     }
     let counts = |cluster: &Cluster, id| {
         let changes = value(cluster, id, "etcd_server_leader_changes_seen_total", "");
-        (changes, value(cluster, id, "etcd_network_peer_sent_failures_total", &label("To", old)))
+        (changes, value(cluster, id, "etcd_network_peer_sent_failures_total", &label("To", old_leader)))
     };
     let before = others.map(|id| (id, counts(&cluster, id)));
 
-    cluster.kill(old);
+    cluster.kill(old_leader);
     for (id, (changes, failures)) in before {
         eventually("the change of leader is counted", || counts(&cluster, id).0 > changes);
         eventually("failures to reach the old leader are counted", || counts(&cluster, id).1 > failures);
     }
-    let new = cluster.leader();
-    assert_eq!(value(&cluster, new, "etcd_server_is_leader", ""), 1.0);
+    let new_leader = cluster.leader();
+    assert_eq!(value(&cluster, new_leader, "etcd_server_is_leader", ""), 1.0);
 
     // Without its last follower, the leader stores a write that it cannot commit, and then steps down.
-    let follower = 3 - old - new;
+    let follower = 3 - old_leader - new_leader;
     cluster.signal(follower, Signal::STOP);
-    let _put = start_call(&cluster, new, "kv/put", PUT);
-    eventually("the write is pending", || value(&cluster, new, "etcd_server_proposals_pending", "") > 0.0);
-    eventually("there is no leader", || value(&cluster, new, "etcd_server_has_leader", "") == 0.0);
-    assert_eq!(call(&cluster, new, "kv/put", PUT), 503);
-    assert!(value(&cluster, new, "etcd_server_proposals_failed_total", "") > 0.0);
-    assert!(value(&cluster, new, "grpc_server_handled_total", r#"grpc_code="Unavailable""#) > 0.0);
+    let _put = start_call(&cluster, new_leader, "kv/put", PUT);
+    eventually("the write is pending", || value(&cluster, new_leader, "etcd_server_proposals_pending", "") > 0.0);
+    eventually("there is no leader", || value(&cluster, new_leader, "etcd_server_has_leader", "") == 0.0);
+    assert_eq!(call(&cluster, new_leader, "kv/put", PUT), 503);
+    assert!(value(&cluster, new_leader, "etcd_server_proposals_failed_total", "") > 0.0);
+    assert!(value(&cluster, new_leader, "grpc_server_handled_total", r#"grpc_code="Unavailable""#) > 0.0);
 }

@@ -161,8 +161,8 @@ fn cross_site_browser_requests_are_refused() {
         let printed =
             exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", head("POST /request")).as_bytes());
         assert_eq!(split(&printed).0, 403, "{headers}");
-        let of_console = ["GET /overview", "POST /v3/ios/history", "POST /v3/ios/undo"];
-        for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"].into_iter().chain(of_console) {
+        let console_routes = ["GET /overview", "POST /v3/ios/history", "POST /v3/ios/undo"];
+        for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"].into_iter().chain(console_routes) {
             assert_eq!(split(&exchange(address, format!("{}\r\n", head(line)).as_bytes())).0, 403, "{line} {headers}");
         }
     }

@@ -16,7 +16,7 @@ fn each_question_is_answered_by_one_command() {
     };
 
     // On a busy machine, the commands that set up the incident may rank as the busiest client for some seconds.
-    eventually("the collector is the one who hammers the cluster", || {
+    eventually("the collector is the busiest client", || {
         let top = &ask(&["top"])[0];
         top["clients"][0]["program"] == "collector" && top["prefixes"][0]["prefix"] == FLOODED
     });

@@ -328,8 +328,8 @@ impl Terminal {
             if screen.contains(text) {
                 return std::mem::take(&mut self.recorded_output);
             }
-            let left = TIMEOUT.saturating_sub(begun.elapsed());
-            match self.output_receiver.recv_timeout(left) {
+            let time_left = TIMEOUT.saturating_sub(begun.elapsed());
+            match self.output_receiver.recv_timeout(time_left) {
                 Ok(bytes) => self.recorded_output.extend(bytes),
                 Err(_) => panic!("expected {text:?} on the screen: {screen:?}"),
             }

@@ -15,19 +15,19 @@ fn resolve<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
 fn fits(api: &Value, schema: &Value, value: &Value) -> bool {
     let schema = resolve(api, schema);
     let list = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
-    let is = |name: &str| schema["type"] == name || list("type").contains(&name.into());
-    let of_field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+    let has_type = |name: &str| schema["type"] == name || list("type").contains(&name.into());
+    let schema_of_field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
     match value {
         _ if schema == true || list("anyOf").iter().any(|choice| fits(api, choice, value)) => true,
-        Value::Null => is("null"),
-        Value::Bool(_) => is("boolean"),
-        Value::Number(number) => is("number") || is("integer") && !number.is_f64(),
-        Value::String(_) => is("string") && (list("enum").is_empty() || list("enum").contains(value)),
-        Value::Array(items) => is("array") && items.iter().all(|item| fits(api, &schema["items"], item)),
+        Value::Null => has_type("null"),
+        Value::Bool(_) => has_type("boolean"),
+        Value::Number(number) => has_type("number") || has_type("integer") && !number.is_f64(),
+        Value::String(_) => has_type("string") && (list("enum").is_empty() || list("enum").contains(value)),
+        Value::Array(items) => has_type("array") && items.iter().all(|item| fits(api, &schema["items"], item)),
         Value::Object(fields) => {
-            is("object")
+            has_type("object")
                 && list("required").iter().all(|name| fields.contains_key(name.as_str().unwrap()))
-                && fields.iter().all(|(name, field)| fits(api, of_field(name), field))
+                && fields.iter().all(|(name, field)| fits(api, schema_of_field(name), field))
         }
     }
 }

@@ -86,7 +86,7 @@ fn clients_lists_sessions_and_how_far_each_watch_is_behind() {
             && all["connections"].as_array().unwrap().iter().any(|it| it["sessions"][0].is_string())
     });
     drop(stuck);
-    eventually("one is left", || post(&cluster, "/v3/ios/clients", &json!({}))["watch_count"] == "1");
+    eventually("one watch is left", || post(&cluster, "/v3/ios/clients", &json!({}))["watch_count"] == "1");
 }
 
 #[test]

@@ -22,9 +22,9 @@ pub struct Faults {
 #[derive(Clone, Default)]
 struct Revision {
     /// The hash of the key written at this revision; `None` if the write was not acknowledged.
-    written: Option<u32>,
+    written_key: Option<u32>,
     /// The hash of the key in the event that each API server got.
-    seen: [Option<u32>; API_SERVERS],
+    seen_keys: [Option<u32>; API_SERVERS],
 }
 
 #[derive(Default)]
@@ -47,29 +47,30 @@ impl Checker {
 
     pub fn record_write(&mut self, revision: i64, key: &[u8]) {
         // If two writes got the same revision, no event can be right for both.
-        if self.entry(revision).and_then(|entry| entry.written.replace(hash(key))).is_some() {
+        if self.entry(revision).and_then(|entry| entry.written_key.replace(hash(key))).is_some() {
             self.faults.iter_mut().for_each(|faults| faults.lost += 1);
         }
     }
 
-    /// Records an event of a watch that had already reached the revision `reached`.
-    pub fn record_event(&mut self, api_server: usize, reached: i64, event: &Event) {
+    /// Records an event. `watch_revision` is the revision that the watch had reached before this event.
+    pub fn record_event(&mut self, api_server: usize, watch_revision: i64, event: &Event) {
         let entry = self.entry(event.kv.mod_revision);
-        let is_new = entry.is_some_and(|entry| entry.seen[api_server].replace(hash(&event.kv.key)).is_none());
+        let is_new = entry.is_some_and(|entry| entry.seen_keys[api_server].replace(hash(&event.kv.key)).is_none());
         let faults = &mut self.faults[api_server];
         faults.duplicated += u64::from(!is_new);
-        faults.reordered += u64::from(is_new && event.kv.mod_revision <= reached);
+        faults.reordered += u64::from(is_new && event.kv.mod_revision <= watch_revision);
         faults.wrong += u64::from(event.kv.version != 1 && event.prev_kv.is_none());
     }
 
-    /// The faults of each API server, given the store's final revision `last`.
-    pub fn faults(&self, last: i64) -> [Faults; API_SERVERS] {
+    /// The faults of each API server, given the store's final revision `final_revision`.
+    pub fn faults(&self, final_revision: i64) -> [Faults; API_SERVERS] {
         std::array::from_fn(|api_server| {
             let mut faults = self.faults[api_server];
-            faults.lost += (last - self.revision()).max(0) as u64;
-            for Revision { written, seen } in &self.revisions {
-                faults.lost += u64::from(seen[api_server].is_none());
-                faults.wrong += u64::from(written.zip(seen[api_server]).is_some_and(|(written, seen)| written != seen));
+            faults.lost += (final_revision - self.revision()).max(0) as u64;
+            for Revision { written_key, seen_keys } in &self.revisions {
+                faults.lost += u64::from(seen_keys[api_server].is_none());
+                faults.wrong +=
+                    u64::from(written_key.zip(seen_keys[api_server]).is_some_and(|(written, seen)| written != seen));
             }
             faults
         })
@@ -101,11 +102,11 @@ mod tests {
     /// Counts the lost, duplicated, reordered and wrong events of one watch. There are writes at revisions 11 to 13,
     /// and only the first was acknowledged.
     fn check(events: &[Event]) -> [u64; 4] {
-        let (mut checker, mut reached) = (Checker::new(10), 10);
+        let (mut checker, mut watch_revision) = (Checker::new(10), 10);
         checker.record_write(11, b"a");
         for event in events {
-            checker.record_event(0, reached, event);
-            reached = reached.max(event.kv.mod_revision);
+            checker.record_event(0, watch_revision, event);
+            watch_revision = watch_revision.max(event.kv.mod_revision);
         }
         let [Faults { lost, duplicated, reordered, wrong }, other, _] = checker.faults(13);
         assert_eq!(other, Faults { lost: 3, ..Default::default() }, "each API server needs its own events");

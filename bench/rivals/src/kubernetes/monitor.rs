@@ -27,7 +27,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Runs a phase, and takes a sample every second.
+    /// Runs a phase, and takes a sample every second. With `kill`, kills the leader at half time and restarts it later.
     pub async fn observe(
         &mut self,
         label: &str,
@@ -36,7 +36,7 @@ impl Monitor {
     ) -> Result<(Cost, Vec<Sample>), BoxError> {
         let (start, usage, client_cpu_us) = (Instant::now(), self.servers.usage()?, cpu_time_us("self")?);
         let disk_bytes = self.disk.bytes_written();
-        let (mut phase, mut samples, mut killed) = (pin!(phase), Vec::new(), None);
+        let (mut phase, mut samples, mut killed_member) = (pin!(phase), Vec::new(), None);
         let mut ticks = interval_at(start + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut kill_at = pin!(sleep(self.run.length / 2));
@@ -49,8 +49,10 @@ impl Monitor {
                     samples.push(self.sample(start));
                     print_progress(label, &samples);
                 }
-                () = &mut kill_at, if will_kill => (will_kill, killed) = (false, Some(self.kill_leader()?)),
-                () = &mut restart_at, if killed.is_some() => self.restart(killed.take().expect("it was checked"))?,
+                () = &mut kill_at, if will_kill => (will_kill, killed_member) = (false, Some(self.kill_leader()?)),
+                () = &mut restart_at, if killed_member.is_some() => {
+                    self.restart(killed_member.take().expect("a member was killed"))?;
+                }
             }
         }
         // Merge the last partial second into the previous sample: it may have too few writes for a percentile.

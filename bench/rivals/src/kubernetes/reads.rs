@@ -12,7 +12,7 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-const PAGE: i64 = 10_000;
+const KEYS_PER_PAGE: i64 = 10_000;
 const COUNT_SECONDS: u32 = 60;
 const COMPACTION_SECONDS: u32 = 300;
 /// The first compaction finds no old versions to remove. It comes early, so that a run of ten minutes has time for a
@@ -33,10 +33,10 @@ pub async fn current_revision(run: &Run) -> Result<i64, Status> {
     Ok(read_heartbeat(run, 0, 0).await?.header.revision)
 }
 
-pub async fn get(run: Arc<Run>, node: u64, due: Instant) {
-    let before = run.stats().in_progress;
+pub async fn get(run: Arc<Run>, node: u64, due_at: Instant) {
+    let in_progress_at_start = run.stats().in_progress;
     match read_heartbeat(&run, node, 0).await {
-        Ok(_) => run.stats().record_get(before, due.elapsed()),
+        Ok(_) => run.stats().record_get(in_progress_at_start, due_at.elapsed()),
         Err(error) => run.stats().fail("gets that failed for good", error),
     }
 }
@@ -56,18 +56,18 @@ pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
     tasks
 }
 
-/// Waits until `due`. Returns false without waiting if the run will be over by then.
-async fn wait_within(run: &Run, start: Instant, due: Instant) -> bool {
-    let is_within = due.max(Instant::now()) < start + run.length;
+/// Waits until `due_at`. Returns false without waiting if the run will be over by then.
+async fn wait_within(run: &Run, start: Instant, due_at: Instant) -> bool {
+    let is_within = due_at.max(Instant::now()) < start + run.length;
     if is_within {
-        sleep_until(due).await;
+        sleep_until(due_at).await;
     }
     is_within
 }
 
 async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    let mut due = start + run.scaled(COUNT_SECONDS) / 2;
-    while wait_within(&run, start, due).await {
+    let mut due_at = start + run.scaled(COUNT_SECONDS) / 2;
+    while wait_within(&run, start, due_at).await {
         for kind in Kind::ALL {
             let request = RangeRequest { count_only: true, ..kind.range() };
             let RangeResponse { count, .. } = run.bulk_client.call(RANGE, &request).await?;
@@ -75,20 +75,20 @@ async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
                 return Err(format!("{count} objects of the kind {kind:?}").into());
             }
         }
-        due += run.scaled(COUNT_SECONDS);
+        due_at += run.scaled(COUNT_SECONDS);
     }
     Ok(())
 }
 
-/// Compacts to the revision of the previous tick, as Kubernetes does.
+/// Compacts periodically, each time to the revision that was current one period earlier, as Kubernetes does.
 async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut revision = run.stats().checker.revision();
-    let mut due = start + run.scaled(FIRST_COMPACTION_SECONDS);
-    while wait_within(&run, start, due).await {
-        // With `physical`, the call lasts until the compaction is done, which shows the gets that overlap the
+    let mut due_at = start + run.scaled(FIRST_COMPACTION_SECONDS);
+    while wait_within(&run, start, due_at).await {
+        // With `physical`, the call lasts until the compaction is done. So the report can tell which gets overlap the
         // compaction.
         let request = CompactionRequest { revision, physical: true };
-        (revision, due) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
+        (revision, due_at) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
         run.stats().in_progress.compaction = true;
         let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
         // Give the other members time to finish their compaction.
@@ -113,16 +113,16 @@ async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
 async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
     let mut revision = 0;
     for kind in Kind::ALL {
-        let (mut request, mut missing) = (RangeRequest { limit: PAGE, revision, ..kind.range() }, None);
+        let (mut request, mut keys_to_come) = (RangeRequest { limit: KEYS_PER_PAGE, revision, ..kind.range() }, None);
         loop {
             let page: RangeResponse = run.bulk_client.call(RANGE, &request).await?;
             if revision == 0 {
                 (revision, request.revision) = (page.header.revision, page.header.revision);
             }
-            *missing.get_or_insert(page.count) -= page.kvs.len() as i64;
+            *keys_to_come.get_or_insert(page.count) -= page.kvs.len() as i64;
             match page.kvs.last() {
                 Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat(),
-                _ if missing == Some(0) => break,
+                _ if keys_to_come == Some(0) => break,
                 _ => {
                     return Err(format!("the pages of the kind {kind:?} do not add up to the first one's count").into());
                 }

@@ -57,7 +57,7 @@ async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<()
     let puts = ids.clone().map(|id| put(kind.key(id as u64), kind.value(id as u64, 0, Duration::ZERO), 0));
     // The compare fails if an earlier, unacknowledged attempt already created the batch.
     let (Ok(revision) | Err(KeyValue { mod_revision: revision, .. })) =
-        compare_and_swap(&run, &guarded(kind.key(ids.start as u64), 0, puts.collect())).await?;
+        compare_and_swap(&run, &guarded_txn(kind.key(ids.start as u64), 0, puts.collect())).await?;
     for object in &run.objects.of(kind)[ids.clone()] {
         object.lock().await.revision = revision;
     }
@@ -75,9 +75,9 @@ pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
 
 /// Sends writes and gets for the length of the run, and waits for their answers.
 pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
-    let heartbeats = f64::from(run.options.heartbeats) / 100.0;
-    let nodes = if run.options.no_node_objects { 0.0 } else { heartbeats / 30.0 };
-    let rate = run.options.rate.unwrap_or(Rate::PerSecond(run.options.nodes as f64 / 10.0 / heartbeats));
+    let heartbeat_share = f64::from(run.options.heartbeats) / 100.0;
+    let node_share = if run.options.no_node_objects { 0.0 } else { heartbeat_share / 30.0 };
+    let rate = run.options.rate.unwrap_or(Rate::PerSecond(run.options.nodes as f64 / 10.0 / heartbeat_share));
     let limit = if matches!(rate, Rate::Highest) { CLOSED_LOOP_CLIENTS } else { MAX_IN_FLIGHT };
     let in_flight = Arc::new(Semaphore::new(limit as usize));
     // A fixed seed gives all systems the same sequence.
@@ -85,33 +85,33 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
     let (mut turns, mut woke_at, mut tasks) = ([0; 4], start, JoinSet::new());
     for number in 0_u64.. {
         let permit = in_flight.clone().acquire_owned().await?;
-        let due = match rate {
+        let due_at = match rate {
             Rate::PerSecond(rate) => start + Duration::from_secs_f64(number as f64 / rate),
             Rate::Highest => Instant::now(),
         };
-        if due > Instant::now() {
-            sleep_until(due).await;
+        if due_at > Instant::now() {
+            sleep_until(due_at).await;
             woke_at = Instant::now();
         }
         if start.elapsed() >= run.length {
             break;
         }
         // Do not count the timer's own delay, about a millisecond, as server latency.
-        let due = due.max(woke_at);
+        let due_at = due_at.max(woke_at);
         let kind = match random.f64() {
-            share if share < heartbeats => Kind::Heartbeat,
-            share if share < heartbeats + nodes => Kind::Node,
+            share if share < heartbeat_share => Kind::Heartbeat,
+            share if share < heartbeat_share + node_share => Kind::Node,
             _ => Kind::Pod,
         };
         let write = Write { kind, turn: turns[kind as usize], is_stale: random.u8(..100) == 0, lease };
         turns[kind as usize] += 1;
         if number % 20 == 0 {
-            tasks.spawn(reads::get(run.clone(), random.u64(..run.options.nodes), due));
+            tasks.spawn(reads::get(run.clone(), random.u64(..run.options.nodes), due_at));
         }
         let run = run.clone();
         tasks.spawn(async move {
             match write.perform(&run).await {
-                Ok(bytes) => run.stats().record_writes(1, bytes, due.elapsed()),
+                Ok(bytes) => run.stats().record_writes(1, bytes, due_at.elapsed()),
                 Err(error) => run.stats().fail(FAILED_WRITES, error),
             }
             drop(permit);
@@ -164,7 +164,7 @@ impl Write {
             let value = kind.value(object.id, object.version, run.created_at.elapsed());
             put(key.clone(), value, if step == Step::Event { self.lease } else { 0 })
         };
-        let mut request = guarded(key.clone(), (object.revision - i64::from(self.is_stale)).abs(), vec![operation]);
+        let mut request = guarded_txn(key.clone(), (object.revision - i64::from(self.is_stale)).abs(), vec![operation]);
         let revision = loop {
             let current = match compare_and_swap(run, &request).await? {
                 Ok(revision) => break revision,
@@ -194,14 +194,15 @@ fn put(key: Vec<u8>, value: Vec<u8>, lease: i64) -> RequestOp {
     RequestOp { put: Some(PutRequest { key, value, lease }), ..Default::default() }
 }
 
-/// `Txn(mod_revision = revision; success; else Range)`.
-fn guarded(key: Vec<u8>, revision: i64, success: Vec<RequestOp>) -> TxnRequest {
+/// A transaction that runs `success` if `key` was last modified at `revision`, and otherwise reads `key`.
+fn guarded_txn(key: Vec<u8>, revision: i64, success: Vec<RequestOp>) -> TxnRequest {
     let range = Some(RangeRequest { key: key.clone(), ..Default::default() });
     let compare = vec![Compare { target: MOD_REVISION, key, mod_revision: Some(revision) }];
     TxnRequest { compare, success, failure: vec![RequestOp { range, ..Default::default() }] }
 }
 
-/// Returns the revision of the write, or else the current entry, which is empty if the key does not exist.
+/// Returns the revision of the write. If the compare fails, the inner error is the current entry of the key, which is
+/// empty if the key does not exist.
 async fn compare_and_swap(run: &Run, request: &TxnRequest) -> Result<Result<i64, KeyValue>, BoxError> {
     let mut answer: TxnResponse = run.client.call("/etcdserverpb.KV/Txn", request).await?;
     if answer.succeeded {

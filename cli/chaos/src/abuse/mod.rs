@@ -269,7 +269,7 @@ impl AbuseReport {
         text.push_str(&format!(
             "p99 with abusive clients: {:.2} times as long (limit: {} times)\n\
              idle connections still open: {idle_still_open} of {}\n\
-             connections closed for sending garbage: {garbage_closed}, and {etcd_garbage_closed} of clients of etcd\n\
+             connections closed for sending garbage: {garbage_closed} native, {etcd_garbage_closed} etcd\n\
              connections closed because their handshake did not end: {handshakes_closed}\n\
              memory used by abusive clients: {memory} (limit: {} MiB)\n",
             self.p99_ratio(),

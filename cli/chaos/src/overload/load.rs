@@ -89,25 +89,28 @@ impl Writers {
         let window = window_start..window_start + length;
         let mut measured = Measurement { window: length, ..Measurement::new(0) };
         let mut pending: BTreeMap<OperationId, (u64, Time)> = BTreeMap::new();
-        let next_due = |schedule: &Schedule| schedule.next_due().filter(|due| *due < window.end);
+        let next_due = |schedule: &Schedule| schedule.next_due().filter(|due_at| *due_at < window.end);
         while next_due(&schedule).is_some() || !pending.is_empty() {
             let now = self.driver.now();
-            while let Some(due) = next_due(&schedule).filter(|due| *due <= now) {
+            while let Some(due_at) = next_due(&schedule).filter(|due_at| *due_at <= now) {
                 schedule.record_send();
                 let put = encode(&[Operation::put(&key(self.next_number), &self.value)])
                     .expect("the request is not too large");
-                pending.insert(self.driver.submit(ExecutionMode::Write, put, due + timeout), (self.next_number, due));
+                pending.insert(
+                    self.driver.submit(ExecutionMode::Write, put, due_at + timeout),
+                    (self.next_number, due_at),
+                );
                 self.next_number += 1;
             }
             self.driver.turn(next_due(&schedule)).map_err(|error| CommandError::system("wait for answers", error))?;
             for completion in self.driver.completions() {
-                let (number, due) = pending.remove(&completion.operation).expect("each write ends once");
+                let (number, due_at) = pending.remove(&completion.operation).expect("each write ends once");
                 schedule.record_completion(completion.at);
                 self.outcomes.add(number, &completion);
                 let is_done = matches!(completion.outcome, Outcome::Done { .. });
                 measured.done_in_window += u64::from(is_done && window.contains(&completion.at));
-                if window.contains(&due) {
-                    measured.record(false, completion.at.since(due), &completion);
+                if window.contains(&due_at) {
+                    measured.record(false, completion.at.since(due_at), &completion);
                 }
             }
         }

@@ -121,8 +121,8 @@ impl Export<'_> {
                 keys += 1;
                 has_changed |= self.delete_before(&mut in_etcd, Some(pair.key))?;
                 let lease = pair.metadata.lease.0.cast_signed();
-                let old = in_etcd.page.pop_front_if(|old| old.key == pair.key);
-                if old.is_none_or(|old| old.value != pair.value || old.lease != lease) {
+                let etcd_entry = in_etcd.page.pop_front_if(|etcd_entry| etcd_entry.key == pair.key);
+                if etcd_entry.is_none_or(|etcd_entry| etcd_entry.value != pair.value || etcd_entry.lease != lease) {
                     let (key, value) = (reply.slice_ref(pair.key), reply.slice_ref(pair.value));
                     puts.push(PutRequest { key, value, lease, ..Default::default() });
                 }
@@ -152,9 +152,11 @@ impl Export<'_> {
         let mut has_changed = false;
         loop {
             let mut deletes = Vec::new();
-            while let Some(old) = in_etcd.page.pop_front_if(|old| end.is_none_or(|end| old.key < *end)) {
-                has_changed |= old.lease == 0;
-                deletes.push(DeleteRangeRequest { key: old.key, ..Default::default() });
+            while let Some(etcd_entry) =
+                in_etcd.page.pop_front_if(|etcd_entry| end.is_none_or(|end| etcd_entry.key < *end))
+            {
+                has_changed |= etcd_entry.lease == 0;
+                deletes.push(DeleteRangeRequest { key: etcd_entry.key, ..Default::default() });
             }
             self.etcd.call_all("/etcdserverpb.KV/DeleteRange", &deletes)?.into_iter().try_for_each(|result| result)?;
             let Some(from) = in_etcd.next.take_if(|_| in_etcd.page.is_empty()) else { return Ok(has_changed) };

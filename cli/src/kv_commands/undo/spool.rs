@@ -29,8 +29,9 @@ impl Spool {
     pub fn push(&mut self, page: Bytes) -> Result<(), CommandError> {
         self.total_bytes += page.len();
         if self.total_bytes <= MEMORY_BYTES_MAX {
-            let short = self.in_memory.pop_if(|last| last.len() < BATCH_BYTES_MAX).unwrap_or_default();
-            self.in_memory.push([short, page].concat().into());
+            // If the last page is smaller than a batch, the new page is merged into it.
+            let short_page = self.in_memory.pop_if(|last| last.len() < BATCH_BYTES_MAX).unwrap_or_default();
+            self.in_memory.push([short_page, page].concat().into());
             return Ok(());
         }
         let to_error = |error| CommandError::system("save the plan in $TMPDIR", error);

@@ -29,7 +29,7 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     for bad in ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"] {
         assert!(link(2, Some(bad)).is_none(), "{bad}");
     }
-    assert!(link(7, Some("n2/peer")).is_none(), "a member is no learner with another id");
+    assert!(link(7, Some("n2/peer")).is_none(), "a member's certificate must not work for another id");
     let request = frame(&ClientRequest::new(0, Body::Members));
     assert!(!is_served_in_plain(address, &Protocol("ios", request)));
     let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
@@ -58,7 +58,7 @@ fn dialer_rejects_a_certificate_for_the_wrong_host() {
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
     let refusal = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
     eventually("n1 refuses n0", || cluster.log(1).contains(&refusal));
-    eventually("it answers, and has no cluster", || cluster.status(1).is_some_and(|status| status.cluster.is_none()));
+    eventually("n1 answers, but is in no cluster", || cluster.status(1).is_some_and(|status| status.cluster.is_none()));
 }
 
 #[test]
@@ -68,12 +68,16 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     let new = cluster.add_machine();
     run(&cluster, "ios tls renew 3 --config ios.toml");
     cluster.start_new_disk(new, &[]);
-    eventually("it is refused", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
-    eventually("it says why it waits", || cluster.log(new).contains("the file that `admitted` in [tls] names"));
-    eventually("it answers, and has nothing", || cluster.status(new).is_some_and(|status| status.applied.0 == 0));
+    eventually("all members refuse the new one", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
+    eventually("the new member logs why it waits", || {
+        cluster.log(new).contains("the file that `admitted` in [tls] names")
+    });
+    eventually("the new member answers, but has applied nothing", || {
+        cluster.status(new).is_some_and(|status| status.applied.0 == 0)
+    });
     assert!(listed(&cluster, &["learner"]).is_empty());
     run(&cluster, &format!("echo 3 {} >> tls/trust/admitted", cluster.addresses[3]));
-    eventually("it joins", || listed(&cluster, &["learner"]) == [new]);
+    eventually("the new member joins", || listed(&cluster, &["learner"]) == [new]);
     cluster.ios(&["member", "add", "3"]);
     run(&cluster, ": > tls/trust/admitted");
 

@@ -109,8 +109,8 @@ fn served_on(cluster: &Cluster, socket: TcpStream, protocol: &Protocol, files: O
     let address = socket.peer_addr().unwrap();
     let path = |name: String| cluster.root.path().join("tls").join(name);
     let ca = path(format!("trust/{}.crt", if protocol.0 == "ios-peer" { "peer-ca" } else { "ca" }));
-    let own = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
-    let config = client_config(&ca, own.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
+    let client_files = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
+    let config = client_config(&ca, client_files.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
     let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
     let answer = stream.write_all(&protocol.1).and_then(|()| stream.read_exact(&mut [0]));
     assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "neither served nor closed");
@@ -144,9 +144,11 @@ fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
     };
     let shared = capture.clone();
     thread::spawn(move || {
-        for near in listener.incoming().flatten() {
-            let Ok(far) = TcpStream::connect(to) else { continue };
-            for (source, sink) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+        for client_end in listener.incoming().flatten() {
+            let Ok(server_end) = TcpStream::connect(to) else { continue };
+            for (source, sink) in
+                [(client_end.try_clone().unwrap(), server_end.try_clone().unwrap()), (server_end, client_end)]
+            {
                 let capture = shared.clone();
                 thread::spawn(move || copy(capture, source, sink));
             }

@@ -81,8 +81,10 @@ fn json_paths() -> Vec<(String, String)> {
         "server/etcdserver/api/v3election/v3electionpb/v3election",
     ];
     let definitions = files.map(|file| pages::read(&format!("runtime/gateway/proto/etcd/{file}.proto"))).concat();
-    let own = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../runtime/gateway/proto/ios")).unwrap();
-    let definitions = own.fold(definitions, |all, file| all + &std::fs::read_to_string(file.unwrap().path()).unwrap());
+    let ios_proto_files =
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../runtime/gateway/proto/ios")).unwrap();
+    let definitions =
+        ios_proto_files.fold(definitions, |all, file| all + &std::fs::read_to_string(file.unwrap().path()).unwrap());
     let path_of = |text: &str| {
         let (name, rest) = text.split_once('(')?;
         let is_served = METHODS.iter().any(|path| name_of(path) == name.trim());

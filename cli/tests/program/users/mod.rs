@@ -177,7 +177,7 @@ fn restored_cluster_keeps_users_but_drops_tokens() {
     assert_success(&restore.arg("--data").arg(restored.data(0)).output().unwrap());
     restored.start_member(0);
     let mut put = command_of(&restored, "root", &["put", "k", "1", "--ttl", "500ms"]);
-    eventually("the put is faster than its lease", || put.output().unwrap().status.success());
+    eventually("the put completes before its lease expires", || put.output().unwrap().status.success());
     let status = |header: &str| ask(restored.http_address(0), "GET /keys/k", header, b"").0;
     assert_eq!([status(""), status(&format!("token: {token}\r\n")), status(&basic("eve"))], [401, 401, 403]);
     eventually("the lease expires", || status(&basic("root")) == 404);

@@ -21,7 +21,7 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
         assert!(!eve.contains("secret") && !eve.contains("ada/"), "{eve}");
         views
     };
-    eventually("each user sees its share of the requests", || {
+    eventually("each user sees only the requests that it may see", || {
         ask(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
         ask(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
         let [ada, eve, root] = views("top");
@@ -30,7 +30,7 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
             && has_row(&eve["clients"], json!({"user": "root", "program": "vault"}))
             && has_row(&root["prefixes"], json!({"prefix": "secret/"}))
     });
-    eventually("each user sees its share of the connections", || {
+    eventually("each user sees only the connections that it may see", || {
         let [ada, eve, root] = views("clients");
         (ada["watch_count"] == 0 && has_row(&ada["connections"], json!({"user": "ada"})))
             && has_row(&eve["connections"], json!({"user": "root", "program": "vault", "watches": 1}))
