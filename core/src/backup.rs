@@ -48,8 +48,9 @@ pub struct Restoration<S> {
 }
 
 impl<S: Service> Restoration<S> {
-    /// `state` is the state in the backup. All members must pass the same `leases`. `random` must be a random number:
-    /// it distinguishes this disk from the others that are restored from the same backup.
+    /// `state` is the state in the backup. `leases` says whether its leases are kept; all members must pass the same
+    /// value. `random` must be a random number: it distinguishes this disk from the others that are restored from the
+    /// same backup.
     ///
     /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(

@@ -596,7 +596,11 @@ mod tests {
     fn batch_round_trips() {
         let batch = Batch::decode(batch().bytes().clone()).unwrap();
         assert_eq!(batch.owned_commands_with_callers().unzip(), (callers().to_vec(), commands()));
-        assert_eq!(batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(), 1, "a caller record is shared");
+        assert_eq!(
+            batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(),
+            1,
+            "two commands share one caller record"
+        );
         assert_eq!((batch.stamp(), batch.len(), batch.is_noop()), (Some(STAMP), 4, false));
         let noop = Batch::decode(Batch::noop().bytes().clone()).unwrap();
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));

@@ -31,12 +31,13 @@ impl Tenant {
     }
 }
 
-/// Whether a tenant may take more, if it uses `own` and all tenants together use `total`. Always true while `total` is
-/// below `limit`. Beyond that, a reserve of `limit / 8` is open to any tenant whose usage is less than the remaining
-/// reserve. So one flooding tenant gets `limit`, a second gets half of the reserve, and light users are still admitted.
+/// Whether a tenant may take more, if it uses `tenant_usage` and all tenants together use `total`. Always true while
+/// `total` is below `limit`. Beyond that, a reserve of `limit / 8` is open to any tenant whose usage is less than the
+/// remaining reserve. So one flooding tenant gets `limit`, a second gets half of the reserve, and light users are still
+/// admitted.
 #[inline]
-pub fn has_room(own: usize, total: usize, limit: usize) -> bool {
-    total < limit || own + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
+pub fn has_room(tenant_usage: usize, total: usize, limit: usize) -> bool {
+    total < limit || tenant_usage + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
 }
 
 /// Per-tenant usage of a resource.
@@ -73,11 +74,11 @@ impl Shares {
     }
 
     pub fn subtract(&mut self, tenant: Tenant, amount: usize) {
-        let Entry::Occupied(mut own) = self.by_tenant.entry(tenant) else { unreachable!("the amount was added") };
-        *own.get_mut() -= amount;
+        let Entry::Occupied(mut entry) = self.by_tenant.entry(tenant) else { unreachable!("the amount was added") };
+        *entry.get_mut() -= amount;
         self.total -= amount;
-        if *own.get() == 0 {
-            own.remove();
+        if *entry.get() == 0 {
+            entry.remove();
         }
     }
 }
@@ -95,18 +96,19 @@ impl FromIterator<(Tenant, usize)> for Shares {
 pub struct TokenBuckets(BTreeMap<Tenant, Time>);
 
 impl TokenBuckets {
-    /// Charges `cost`, unless the tenant's bucket needs longer than `burst` to refill. The error says how long the
+    /// Takes tokens from the tenant's bucket. Tokens are measured in time: `cost` is how long the bucket needs to
+    /// regain them. Fails if the bucket already needs longer than `burst` to become full. The error says how long the
     /// tenant has to wait.
     pub fn take(&mut self, now: Time, tenant: Tenant, cost: Span, burst: Span) -> Result<(), Span> {
         if !self.0.contains_key(&tenant) {
             // A full bucket needs no entry, so the map does not grow with tenants that have left.
-            self.0.retain(|_, paid_at| *paid_at > now);
+            self.0.retain(|_, full_at| *full_at > now);
         }
-        let paid_at = self.0.entry(tenant).or_insert(now);
-        if *paid_at > now + burst {
-            return Err(paid_at.since(now + burst));
+        let full_at = self.0.entry(tenant).or_insert(now);
+        if *full_at > now + burst {
+            return Err(full_at.since(now + burst));
         }
-        *paid_at = now.max(*paid_at) + cost;
+        *full_at = now.max(*full_at) + cost;
         Ok(())
     }
 }
@@ -315,8 +317,8 @@ mod tests {
         (0..100).for_each(|number| queue.push_back(FLOOD, 1 << 16, (FLOOD, number)));
         (0..1000).for_each(|number| queue.push_back(OTHER, 1 << 10, (OTHER, number)));
         assert_eq!(queue.bytes_through(Tenant(3), 10), 30);
-        let left: Vec<_> = (0..650).filter_map(|_| queue.pop_front()).collect();
-        let numbers = |tenant| left.iter().filter(move |it| it.0 == tenant).map(|it| it.1);
+        let dequeued: Vec<_> = (0..650).filter_map(|_| queue.pop_front()).collect();
+        let numbers = |tenant| dequeued.iter().filter(move |it| it.0 == tenant).map(|it| it.1);
         assert!(numbers(FLOOD).eq(0..10) && numbers(OTHER).eq(0..640));
         queue.retain(|(tenant, _)| *tenant == FLOOD);
         queue.audit(|_| 1 << 16).unwrap();

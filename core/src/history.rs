@@ -109,8 +109,8 @@ impl ConfigurationHistory {
     /// one, this is only an upper bound.
     #[inline]
     pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
-        let after = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
-        after.filter(|after| after.epoch > epoch).map(|after| after.first.minus(1))
+        let later_epoch = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
+        later_epoch.filter(|later| later.epoch > epoch).map(|later| later.first.minus(1))
     }
 
     /// The history as stored in a snapshot. Each *part* describes one epoch: the epoch's first index, and its
@@ -146,8 +146,8 @@ impl ConfigurationHistory {
         });
         let current = epochs.next()??;
         let next = epochs.next().map_or(Some(None), |next| next.map(Some))?;
-        let ordered = next.as_ref().is_none_or(|next| next.first > current.first);
-        (ordered && epochs.next().is_none()).then_some(Self { current, next })
+        let is_ordered = next.as_ref().is_none_or(|next| next.first > current.first);
+        (is_ordered && epochs.next().is_none()).then_some(Self { current, next })
     }
 }
 

@@ -173,25 +173,26 @@ impl Roster {
     /// The change that carries out `edit`, or `None` if the edit would change nothing.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
-        let (before, mut change) = (self.as_change(), self.change_to(&voters));
+        let (unchanged, mut change) = (self.as_change(), self.change_to(&voters));
         edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
         let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
-        if change.draft.members != before.draft.members && !sets_quorum && before.draft.quorum.describes_members() {
-            return Err(EditError::NeedsNewQuorumSystem(before.draft.quorum));
+        if change.draft.members != unchanged.draft.members && !sets_quorum && unchanged.draft.quorum.describes_members()
+        {
+            return Err(EditError::NeedsNewQuorumSystem(unchanged.draft.quorum));
         }
         change.level = change.level.max(edit.level);
-        if change == before {
+        if change == unchanged {
             return Ok(None);
         }
         // Addresses in the log override those in the members' configuration files. So a change lists addresses only if
         // the edit alters the addresses or the set of members.
-        if (&change.draft.members, &change.addresses) == (&before.draft.members, &before.addresses) {
+        if (&change.draft.members, &change.addresses) == (&unchanged.draft.members, &unchanged.addresses) {
             change.addresses.clear();
-            if change.disks == before.disks {
+            if change.disks == unchanged.disks {
                 change.disks.clear();
             }
         }
-        let checked = Configuration::new(before.draft).and_then(|current| current.with_change(&change));
+        let checked = Configuration::new(unchanged.draft).and_then(|current| current.with_change(&change));
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 

@@ -256,8 +256,8 @@ impl<S: Service> Recovery<S> {
 
     /// The members that vote on the next index, and whose disks have been neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
-        let here: NodeSet = self.voters.keys().copied().collect();
-        self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
+        let accounted_for: NodeSet = self.voters.keys().copied().collect();
+        self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(accounted_for))
     }
 
     /// Declares the missing disks of these members lost: from now on they count as empty disks.
@@ -294,15 +294,16 @@ impl<S: Service> Recovery<S> {
 /// The leader of that higher view might have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
-    let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
-    let later = answers.values().flat_map(|answer| answer.entries.range(index.next()..));
-    later.map(|(_, entry)| view(entry)).max() > here
+    let highest_view_at_index = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
+    let later_entries = answers.values().flat_map(|answer| answer.entries.range(index.next()..));
+    later_entries.map(|(_, entry)| view(entry)).max() > highest_view_at_index
 }
 
 /// Whether some disk holds the batch with `digest` at `index`, and no disk has lost the payload of a different batch
 /// there.
 fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
     let entries: Vec<_> = answers.values().filter_map(|answer| answer.entries.get(&index)).collect();
-    let is_here = entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, held)| held.digest() == digest));
-    is_here && !entries.iter().any(|entry| entry.unknown.is_some_and(|unknown| unknown.digest != digest))
+    let has_batch =
+        entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, batch)| batch.digest() == digest));
+    has_batch && !entries.iter().any(|entry| entry.unknown.is_some_and(|unknown| unknown.digest != digest))
 }

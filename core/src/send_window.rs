@@ -127,8 +127,8 @@ impl SendWindow {
             return INITIAL_WINDOW;
         }
         let bytes_in = |delay: Span| scale(self.rate, delay.0, NANOS_PER_SECOND).saturating_add(WINDOW_MIN);
-        let full = bytes_in(self.permitted_delay()).min(self.limit_max);
-        self.short_delay().map_or(full, |delay| full.min(bytes_in(delay).max(SHORT_WINDOW_MIN)))
+        let full_capacity = bytes_in(self.permitted_delay()).min(self.limit_max);
+        self.short_delay().map_or(full_capacity, |delay| full_capacity.min(bytes_in(delay).max(SHORT_WINDOW_MIN)))
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
@@ -199,8 +199,10 @@ impl SendWindow {
         self.rate = if loads_bottleneck || delay > self.permitted_delay() { rate } else { self.rate.max(rate) };
         let is_saturated = loads_bottleneck && delay.times(3) >= self.short_delay().unwrap_or(self.permitted_delay());
         self.bottleneck_rate = match self.bottleneck_rate {
-            Some(known) if rate > known => Some(rate.min(known.saturating_add(known.div_ceil(RATE_GROWTH_DIVISOR)))),
-            known => is_saturated.then_some(rate).or(known),
+            Some(old_rate) if rate > old_rate => {
+                Some(rate.min(old_rate.saturating_add(old_rate.div_ceil(RATE_GROWTH_DIVISOR))))
+            }
+            old_rate => is_saturated.then_some(rate).or(old_rate),
         };
         self.limit = self.limit.max(2 * total).min(self.capacity());
     }

@@ -100,8 +100,9 @@ fn parse(text: &str) -> Option<u64> {
 fn parse_days(date: &str) -> Option<u64> {
     let (year, rest) = date.split_once('-')?;
     let (month, day) = rest.split_once('-')?;
-    let (year, month) = (below(year, 10_000).filter(|year| *year >= 1970)?, below(month, 13)?.checked_sub(1)? as usize);
-    let day = below(day, month_lengths(year)[month] + 1)?.checked_sub(1)?;
+    let (year, month) =
+        (parse_below(year, 10_000).filter(|year| *year >= 1970)?, parse_below(month, 13)?.checked_sub(1)? as usize);
+    let day = parse_below(day, month_lengths(year)[month] + 1)?.checked_sub(1)?;
     Some((1970..year).map(year_length).chain(month_lengths(year).into_iter().take(month)).sum::<u64>() + day)
 }
 
@@ -110,11 +111,11 @@ fn parse_clock(clock: &str) -> Option<u64> {
     let (hour, rest) = clock.split_once(':')?;
     let (minute, rest) = rest.split_once(':').unwrap_or((rest, "0"));
     let (second, fraction) = rest.split_once(['.', ',']).unwrap_or((rest, "0"));
-    let millis = below(fraction, 1_000_000_000)? * 1000 / 10_u64.checked_pow(fraction.len() as u32)?;
-    Some(((below(hour, 24)? * 60 + below(minute, 60)?) * 60 + below(second, 60)?) * 1000 + millis)
+    let millis = parse_below(fraction, 1_000_000_000)? * 1000 / 10_u64.checked_pow(fraction.len() as u32)?;
+    Some(((parse_below(hour, 24)? * 60 + parse_below(minute, 60)?) * 60 + parse_below(second, 60)?) * 1000 + millis)
 }
 
-fn below(digits: &str, limit: u64) -> Option<u64> {
+fn parse_below(digits: &str, limit: u64) -> Option<u64> {
     digits.parse().ok().filter(|number| *number < limit && !digits.starts_with('+'))
 }
 

@@ -60,7 +60,7 @@ fn check_journal(mut directory: Directory, seal: Seal) {
     settle(&mut journal, &mut directory);
     assert!(journal.ready(), "the journal finishes opening");
 
-    let (_, reopened) = open(&mut directory, seal).expect("a directory that opened opens again");
+    let (_, reopened) = open(&mut directory, seal).expect("the directory opens a second time");
     assert!(reopened.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
     assert_eq!(
         without_incarnation(&reopened),
@@ -69,7 +69,7 @@ fn check_journal(mut directory: Directory, seal: Seal) {
     );
 
     let added = append(&mut journal, &mut directory, &recovered);
-    let (_, reopened) = open(&mut directory, seal).expect("a directory that was written to opens again");
+    let (_, reopened) = open(&mut directory, seal).expect("the directory opens after the appends");
     for (index, batch) in added {
         let entry = reopened.entries.iter().find(|entry| entry.index == index);
         let accepted = entry.and_then(|entry| entry.accepted.as_ref());
@@ -147,7 +147,7 @@ fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
         Ok(cluster) => cluster,
-        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is valid"),
+        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("a valid configuration was refused"),
         Err(_) => return,
     };
     if !is_log_short {

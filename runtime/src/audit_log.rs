@@ -38,7 +38,7 @@ impl Pending {
 #[derive(Default)]
 pub(crate) struct AuditLog {
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
-    limiters_end: Time,
+    limiters_reset_at: Time,
     /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
     downloads: VecDeque<(Caller, Index)>,
     pending: VecDeque<Pending>,
@@ -61,8 +61,8 @@ impl AuditLog {
         while let Some(pending) = self.pending.pop_front_if(|first| first.deadline <= now) {
             pending.log("unknown");
         }
-        if now >= self.limiters_end {
-            self.limiters_end = now + LIMITERS_TTL;
+        if now >= self.limiters_reset_at {
+            self.limiters_reset_at = now + LIMITERS_TTL;
             let suppressed: u64 = std::mem::take(&mut self.limiters).values().map(LogLimiter::suppressed).sum();
             if suppressed > 0 {
                 tracing::warn!(target: "audit", suppressed, "further requests were refused");
@@ -114,8 +114,8 @@ impl AuditLog {
     }
 
     fn limiter_of(&mut self, tenant: Tenant) -> &mut LogLimiter {
-        let has_own = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
-        self.limiters.entry(has_own.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
+        let has_own_limiter = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
+        self.limiters.entry(has_own_limiter.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
     }
 
     /// Whether a request continues a backup download that the audit log already shows. The block number alone does not

@@ -46,7 +46,7 @@ pub(crate) struct Loads {
     pub(crate) by_member: Vec<(NodeId, Load)>,
 }
 
-/// The load on one member between the starts of the last two surveys that this member has conducted.
+/// The load on one member. Each member measures its own load, between the starts of its own last two surveys.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) writes: Rate,
@@ -104,7 +104,7 @@ impl Collector {
         // Send only this member's start-up settings (its launch). The peer already knows those of the other members,
         // and they would make up most of the report.
         report.launches.retain(|node, _| *node == report.status.node);
-        postcard::to_allocvec(&Answer { report, load: self.load }).expect("a vector has room")
+        postcard::to_allocvec(&Answer { report, load: self.load }).expect("serializing into a vector cannot fail")
     }
 
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {

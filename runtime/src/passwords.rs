@@ -16,7 +16,7 @@ const BCRYPT_COST_MAX: u32 = 14;
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
 /// Serializes hashing, so that it uses one core and 19 MiB per process, however many threads serve clients.
-static WORKER: Mutex<()> = Mutex::new(());
+static HASHING_LOCK: Mutex<()> = Mutex::new(());
 
 /// The Argon2id hash of a password with a new salt, as a PHC string.
 pub fn hash_password(password: &str) -> io::Result<String> {
@@ -40,14 +40,14 @@ fn is_match(password: &str, hash: &str) -> bool {
 }
 
 fn run(job: PasswordJob) -> io::Result<PasswordResult> {
-    let _turn = WORKER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = HASHING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let hash = match job {
         PasswordJob::Hash { password } => Some(hash_password(&password)?),
         PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
         PasswordJob::Verify { password, hash: None } => hash_password(&password).map(|_| None)?,
     };
     let entropy = [random()?.to_le_bytes(), random()?.to_le_bytes()];
-    Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("these are 32 bytes") })
+    Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("two u128 values are 32 bytes") })
 }
 
 /// Runs a gateway's password jobs, each on a new thread. Spawning a thread is far cheaper than hashing.

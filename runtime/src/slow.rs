@@ -41,7 +41,7 @@ impl Phases {
     fn longest_phase(&self) -> &'static str {
         let Self { queue, sync, consensus, apply } = *self;
         let phases = [(queue, "queue"), (sync, "sync"), (consensus, "consensus"), (apply, "apply")];
-        phases.into_iter().max_by_key(|(took, _)| *took).expect("there are four").1
+        phases.into_iter().max_by_key(|(took, _)| *took).expect("the list of phases is not empty").1
     }
 
     fn log(&self, requests: u32, first: &Sample, index: Index, suppressed: u64) {

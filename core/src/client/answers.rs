@@ -149,15 +149,15 @@ impl Client {
         is_pending: bool,
     ) {
         let Some(tag) = self.pending_operation(request) else { return };
-        let Phase::Open(open) = self.operations.get_mut(tag).phase() else { return };
-        if (open.endpoint, open.connection) != (endpoint, connection) || open.inquiry != Inquiry::Sent {
+        let Phase::Open(attempt) = self.operations.get_mut(tag).phase() else { return };
+        if (attempt.endpoint, attempt.connection) != (endpoint, connection) || attempt.inquiry != Inquiry::Sent {
             return;
         }
-        let open = match is_pending {
-            true => open.extended(turn.now, self.links.timeout(endpoint)),
-            false => Attempt { inquiry: Inquiry::NotPending, ..open },
+        let attempt = match is_pending {
+            true => attempt.extended(turn.now, self.links.timeout(endpoint)),
+            false => Attempt { inquiry: Inquiry::NotPending, ..attempt },
         };
-        self.operations.set_phase(tag, Phase::Open(open));
+        self.operations.set_phase(tag, Phase::Open(attempt));
         self.session.iter_mut().filter(|_| is_pending).for_each(Session::mark_throttled);
     }
 
@@ -242,9 +242,9 @@ impl Client {
         }
     }
 
-    /// Ends the overload delay of the oldest write if no sequence number is left for other writes. Without this, the
-    /// client would send nothing during that delay. Only another write's success ends the delay early, so these retries
-    /// cannot become a storm.
+    /// Retries the oldest write at once if it is waiting after a refusal for overload, and no sequence number is left
+    /// for other writes. Without this, the client would send nothing until that wait ends. Only another write's success
+    /// ends the wait early, so these retries cannot become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
@@ -258,8 +258,8 @@ impl Client {
     /// latency is sampled too.
     fn record_result(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
-            Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
-                Some(turn.now.since(open.sent_at))
+            Phase::Open(attempt) if (attempt.endpoint, attempt.connection) == (endpoint, connection) => {
+                Some(turn.now.since(attempt.sent_at))
             }
             _ => None,
         };
@@ -270,8 +270,9 @@ impl Client {
     /// activity in the session after the first attempt was sent.
     fn record_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
-        if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent_at, operation.is_read()) {
-            session.record_activity(sent);
+        if let (Some(session), Some(sent_at), false) = (&mut self.session, operation.first_sent_at, operation.is_read())
+        {
+            session.record_activity(sent_at);
         }
     }
 
@@ -284,8 +285,8 @@ impl Client {
         }
         self.record_result(turn, source, tag);
         self.lost_session_requests = 0;
-        let sent = self.end_session_request().expect("an answered session request was sent");
-        self.session = Some(Session::new(id, ttl, sent, turn.now));
+        let sent_at = self.end_session_request().expect("an answered session request was sent");
+        self.session = Some(Session::new(id, ttl, sent_at, turn.now));
         turn.note(ClientNote::Registered { session: id });
     }
 
@@ -383,9 +384,10 @@ impl Client {
         let retry_after = refusal.retry_after();
         // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
         // stays with that node, because any other node would only redirect the client back to it.
-        let is_measured = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
-        let keeps_endpoint =
-            retry_after.is_some() && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH) || is_measured;
+        let has_measured_delay = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
+        let keeps_endpoint = retry_after.is_some()
+            && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH)
+            || has_measured_delay;
         operation.refusal = Some(refusal);
         if !keeps_endpoint {
             self.switch_endpoint(turn, endpoint, leader);
@@ -397,7 +399,7 @@ impl Client {
         operation.was_redirected = is_redirect && !operation.was_redirected;
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
-        if let Some(retry_after) = retry_after.filter(|_| is_measured) {
+        if let Some(retry_after) = retry_after.filter(|_| has_measured_delay) {
             self.delay_for_overload(turn, tag, retry_after.min(RETRY_AFTER_MAX), wait);
         }
     }
@@ -443,8 +445,8 @@ impl Client {
         self.links.record_disconnect(endpoint);
         self.cluster.record_silence(self.links.address(endpoint));
         self.watches.lose_link(endpoint);
-        let open: Vec<Tag> = self.operations.open_on(endpoint).collect();
-        for tag in open {
+        let open_operations: Vec<Tag> = self.operations.open_on(endpoint).collect();
+        for tag in open_operations {
             self.lose_attempt(turn, tag);
         }
         if self.links.current() == endpoint {
@@ -495,9 +497,9 @@ impl Client {
     /// Ends the current session request, and returns when it was first sent.
     pub(super) fn end_session_request(&mut self) -> Option<Time> {
         let (tag, _) = self.session_request.take()?;
-        let sent = self.operations.get_mut(tag).first_sent_at;
+        let sent_at = self.operations.get_mut(tag).first_sent_at;
         self.operations.remove(tag);
-        sent
+        sent_at
     }
 
     pub(super) fn fire_timers(&mut self, turn: &mut Turn) {
@@ -508,15 +510,15 @@ impl Client {
                 continue;
             }
             match operation.phase() {
-                Phase::Open(open) => match open.inquiry {
-                    Inquiry::Due(_) => self.inquire(turn, tag, open),
+                Phase::Open(attempt) => match attempt.inquiry {
+                    Inquiry::Due(_) => self.inquire(turn, tag, attempt),
                     // Other answers still arrive on the connection, so the node is alive. The inquiry is queued behind
                     // other data, or was lost.
                     Inquiry::Sent => {
-                        let until = turn.now + self.links.timeout(open.endpoint);
-                        self.inquire(turn, tag, Attempt { until, ..open });
+                        let until = turn.now + self.links.timeout(attempt.endpoint);
+                        self.inquire(turn, tag, Attempt { until, ..attempt });
                     }
-                    Inquiry::NotPending => self.handle_timeout(turn, tag, open),
+                    Inquiry::NotPending => self.handle_timeout(turn, tag, attempt),
                 },
                 Phase::Waiting(_) if operation.was_refused_for_overload() && operation.is_write() => {
                     self.retry_within_budget(turn, tag)
@@ -574,12 +576,13 @@ impl Client {
         }
         // A write that never had a session was waiting for the registration, so it reports the registration's last
         // refusal.
-        let registration = self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).refusal.clone());
+        let registration_refusal =
+            self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).refusal.clone());
         let operation = self.operations.get_mut(tag);
         let outcome = if operation.may_have_executed() {
             Outcome::Unknown { why: WhyUnknown::Deadline }
         } else {
-            let last = operation.refusal.take().or(registration);
+            let last = operation.refusal.take().or(registration_refusal);
             let other_cluster = if last.is_none() { self.cluster.explain_failure() } else { None };
             Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };

@@ -206,22 +206,23 @@ impl ClusterChoice {
             if candidates.iter().any(|evidence| evidence.cluster.id == cluster.id) {
                 continue;
             }
-            let (mut positions, mut answering_endpoints, mut responders) = (BTreeSet::new(), 0, BTreeSet::new());
+            let (mut accounted_positions, mut answering_endpoints, mut responders) =
+                (BTreeSet::new(), 0, BTreeSet::new());
             for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
                 if let Response::Member { node, cluster: reported, listed_positions } = response
                     && reported.id == cluster.id
                 {
                     answering_endpoints += 1;
                     responders.insert(*node);
-                    positions.insert(position);
-                    positions.extend(listed_positions);
+                    accounted_positions.insert(position);
+                    accounted_positions.extend(listed_positions);
                 }
             }
             candidates.push(Evidence {
                 cluster: *cluster,
                 answering_endpoints,
                 responders,
-                accounted_endpoints: positions.len(),
+                accounted_endpoints: accounted_positions.len(),
             });
         }
         candidates

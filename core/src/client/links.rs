@@ -289,8 +289,11 @@ impl Links {
         }
         let link = Link::new(address.into(), Some(node), self.try_timeout);
         let is_full = self.links.len() - self.given_count >= LEARNED_ENDPOINTS_MAX;
-        let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == LinkState::Down);
-        if let Some(position) = self.links.iter().position(|link| link.learned_node == Some(node)).or_else(vacant) {
+        let reusable_position =
+            || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == LinkState::Down);
+        if let Some(position) =
+            self.links.iter().position(|link| link.learned_node == Some(node)).or_else(reusable_position)
+        {
             let old = &mut self.links[position];
             // An existing connection is kept until it breaks.
             *old = Link {
@@ -413,8 +416,8 @@ mod tests {
     use super::*;
     use alloc::{format, vec};
 
-    fn links(given: usize) -> Links {
-        let addresses = (0..given).map(|position| format!("a{position}")).collect();
+    fn links(given_count: usize) -> Links {
+        let addresses = (0..given_count).map(|position| format!("a{position}")).collect();
         Links::new(addresses, EndpointId(0), Span::secs(1), Time::ZERO)
     }
 
@@ -470,7 +473,7 @@ mod tests {
         let mut links = links(1);
         (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
         links.record_listed_members(|node| node != NodeId(1));
-        assert_eq!(walk(&mut links, 2), [1, 2], "the report may be outdated");
+        assert_eq!(walk(&mut links, 2), [1, 2], "an unlisted member is visited until connecting fails");
         links.record_disconnect(EndpointId(2));
         assert_eq!(walk(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
         assert_eq!(links.learn(NodeId(20), "b20"), LearnResult::New(EndpointId(2)));

@@ -164,9 +164,9 @@ impl Operation {
     }
 
     /// Records that an attempt is sent.
-    pub fn begin_attempt(&mut self, open: Attempt) {
-        self.phase = Phase::Open(open);
-        self.first_sent_at.get_or_insert(open.sent_at);
+    pub fn begin_attempt(&mut self, attempt: Attempt) {
+        self.phase = Phase::Open(attempt);
+        self.first_sent_at.get_or_insert(attempt.sent_at);
         self.attempts = self.attempts.saturating_add(1);
         if let OperationKind::Read { mode: mode @ ReadMode::Participant, .. } = &mut self.kind {
             *mode = ReadMode::Leader;
@@ -305,8 +305,9 @@ impl Operations {
 
     /// The operations with an open attempt at this endpoint, the oldest first.
     pub fn open_on(&self, endpoint: EndpointId) -> impl Iterator<Item = Tag> {
-        let on = move |operation: &Operation| matches!(operation.phase, Phase::Open(open) if open.endpoint == endpoint);
-        self.iter().filter(move |(_, operation)| on(operation)).map(|(tag, _)| tag)
+        let is_at_endpoint =
+            move |operation: &Operation| matches!(operation.phase, Phase::Open(open) if open.endpoint == endpoint);
+        self.iter().filter(move |(_, operation)| is_at_endpoint(operation)).map(|(tag, _)| tag)
     }
 
     /// An operation whose timer has expired.

@@ -21,12 +21,12 @@ impl Client {
         if self.should_abandon_session(turn.now) {
             self.give_up_session(turn, false);
         }
-        let wanted = self.wanted_session_request(turn.now);
-        if self.session_request.map(|(_, request)| request) == wanted {
+        let wanted_request = self.wanted_session_request(turn.now);
+        if self.session_request.map(|(_, request)| request) == wanted_request {
             return;
         }
         self.end_session_request();
-        if let Some(request) = wanted {
+        if let Some(request) = wanted_request {
             let deadline = match (request, self.close_stage) {
                 (SessionRequest::Close, CloseStage::Closing(deadline)) => deadline,
                 _ => Time::NEVER,
@@ -65,8 +65,8 @@ impl Client {
         }
     }
 
-    /// When to send a keep-alive. `None` while writes keep the session alive. Writes that overload delays do not count,
-    /// so a throttled session gets keep-alives too.
+    /// When to send a keep-alive. `None` while writes keep the session alive. A write that is delayed by overload might
+    /// not keep the session alive, so a throttled session gets keep-alives too.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
@@ -182,7 +182,7 @@ impl Client {
     }
 
     /// Asks the node whether it is still working on an attempt, instead of sending the request again.
-    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, open: Attempt) {
+    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {
         let request = match (&self.operations.get_mut(tag).kind, &self.session) {
             (OperationKind::Write { sequence: Some(sequence), .. }, Some(session)) => {
                 RequestKey::Write(session.id(), *sequence)
@@ -190,11 +190,11 @@ impl Client {
             _ => RequestKey::Tag(tag.0),
         };
         turn.out.push(ClientOutput::Send {
-            endpoint: open.endpoint,
+            endpoint: attempt.endpoint,
             request: ClientRequest::new(0, Body::Inquire { request }),
         });
-        self.links.record_request(open.endpoint, turn.now);
-        self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..open }));
+        self.links.record_request(attempt.endpoint, turn.now);
+        self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..attempt }));
     }
 
     /// Closes connections on which no answer is expected, except the one to the current endpoint.

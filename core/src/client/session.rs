@@ -27,8 +27,9 @@ pub(super) struct Session {
 
 impl Session {
     /// Creates a session that was requested at `sent_at` and opened at `now`. It expires after `ttl` without a
-    /// request. However slow the answer was, the last activity is dated at most half of `ttl` before `now`, so that the
-    /// client can use the session for a while. Otherwise a client with a slow connection could never write.
+    /// request. The last activity is taken to be `sent_at`, but no earlier than half of `ttl` before `now`. So the
+    /// client can use the session for a while even if the answer was slow. Otherwise a client with a slow connection
+    /// could never write.
     pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let last_active = sent_at.max(now - Span(ttl.0 / 2));

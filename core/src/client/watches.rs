@@ -133,9 +133,9 @@ impl Watches {
 
     /// Handles a lost connection: its watches are opened again elsewhere.
     pub fn lose_link(&mut self, endpoint: EndpointId) {
-        let lost: Vec<Tag> =
+        let lost_tags: Vec<Tag> =
             self.opened.iter().filter(|(_, opened)| opened.endpoint == endpoint).map(|(tag, _)| *tag).collect();
-        for tag in lost {
+        for tag in lost_tags {
             if let Some(id) = self.opened.remove(&tag).and_then(|opened| opened.watch) {
                 self.set_phase(id, WatchPhase::Ready);
             }

@@ -42,7 +42,8 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
 
 /// Decodes a block. The input may be arbitrary bytes.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
-    let u32_at = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
+    let u32_at =
+        |at: usize| block.get(at..at + 4).map_or(0, |word| u32::from_le_bytes(word.try_into().expect("four bytes")));
     let end = FRAME_HEADER_BYTES.saturating_add(u32_at(12) as usize);
     if block.len() != BLOCK_BYTES
         || block[..4] != magic

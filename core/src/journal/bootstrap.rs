@@ -23,10 +23,10 @@ pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DiskNonc
     genesis == genesis_hash(configuration_hash, nonce)
 }
 
-/// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial`: the nonce of
-/// one of that cluster's initial disks.
-pub(super) fn join(initial: DiskNonce, random: u128) -> DiskNonce {
-    DiskNonce(initial.0 >> 64 << 64 | random >> 64)
+/// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial_nonce`: the
+/// nonce of one of that cluster's initial disks.
+pub(super) fn join(initial_nonce: DiskNonce, random: u128) -> DiskNonce {
+    DiskNonce(initial_nonce.0 >> 64 << 64 | random >> 64)
 }
 
 /// The disk operations that format a data directory with the state of a backup, in this order:

@@ -185,25 +185,25 @@ impl DurabilityTracker {
             DiskAction::Write { file: FileId::Segment(segment), writes } => {
                 let extents = extents(FileId::Segment(*segment), writes);
                 extents.iter().for_each(visit);
-                let found = extents.into_iter().map(|extent| extent.fact);
+                let new_facts = extents.into_iter().map(|extent| extent.fact);
                 if *segment <= self.newest_segment {
-                    return found.collect();
+                    return new_facts.collect();
                 }
-                self.deferred_facts.entry(*segment).or_default().extend(found);
+                self.deferred_facts.entry(*segment).or_default().extend(new_facts);
                 Vec::new()
             }
             // A crash may undo the first half of an update: see the module documentation of `identity`.
             DiskAction::Write { file: FileId::Identity, writes } if !identity::ends_update(writes) => Vec::new(),
             DiskAction::Write { file: FileId::Identity, writes } => {
-                let mut found = facts(FileId::Identity, writes);
-                for fact in &found {
+                let mut new_facts = facts(FileId::Identity, writes);
+                for fact in &new_facts {
                     if let Fact::Newest { segment } = fact {
                         self.newest_segment = *segment;
                     }
                 }
                 let still_deferred = self.deferred_facts.split_off(&(self.newest_segment + 1));
-                found.extend(core::mem::replace(&mut self.deferred_facts, still_deferred).into_values().flatten());
-                found
+                new_facts.extend(core::mem::replace(&mut self.deferred_facts, still_deferred).into_values().flatten());
+                new_facts
             }
         }
     }

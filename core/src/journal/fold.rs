@@ -150,11 +150,11 @@ impl<'r> Fold<'r> {
         Some(())
     }
 
-    /// Checks a later record for an evicted index against the evicted batch. `committed` is the record's digest, if the
-    /// record marks the index as committed.
-    fn compare_with_evicted(&mut self, index: Index, committed: Option<Digest>) {
+    /// Checks a later record for an evicted index against the evicted batch. `committed_digest` is the record's digest,
+    /// if the record marks the index as committed.
+    fn compare_with_evicted(&mut self, index: Index, committed_digest: Option<Digest>) {
         let evicted = index.0.checked_sub(self.base.next().0).map(|position| self.evicted[position as usize]);
-        if evicted.zip(committed).is_some_and(|(evicted, digest)| evicted.location.digest() != digest) {
+        if evicted.zip(committed_digest).is_some_and(|(evicted, digest)| evicted.location.digest() != digest) {
             self.record_divergence(index);
         }
     }
@@ -216,8 +216,8 @@ impl<'r> Fold<'r> {
 
     fn on_commit_index(&mut self, index: Index) {
         self.commit_index = self.commit_index.max(index);
-        let above = self.uncommitted.split_off(&index.next());
-        for covered_index in core::mem::replace(&mut self.uncommitted, above) {
+        let still_uncommitted = self.uncommitted.split_off(&index.next());
+        for covered_index in core::mem::replace(&mut self.uncommitted, still_uncommitted) {
             let entry = self.entries.get_mut(&covered_index).expect("uncommitted indexes have entries");
             match &mut entry.unknown {
                 Some(unknown) => unknown.committed = true,

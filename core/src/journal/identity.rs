@@ -59,13 +59,14 @@ pub(super) struct StoredIdentity {
 impl StoredIdentity {
     /// Whether the values are in the range that a correct node writes. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
-        let index = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
-        let block = self.snapshot.map_or(1, |seal| seal.block);
+        let snapshot_index_or_length = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
+        let block_bytes = self.snapshot.map_or(1, |seal| seal.block);
         let is_after_first_epoch = self.identity.promised.epoch() > Epoch::ZERO;
-        self.counter.max(self.newest_segment).max(self.identity.incarnation.0).max(index) < u64::MAX / 2
+        self.counter.max(self.newest_segment).max(self.identity.incarnation.0).max(snapshot_index_or_length)
+            < u64::MAX / 2
             && is_after_first_epoch == self.identity.entered.is_some()
             && (1..=self.newest_segment.max(1)).contains(&self.oldest_segment)
-            && (1..=SNAPSHOT_BLOCK_MAX).contains(&block)
+            && (1..=SNAPSHOT_BLOCK_MAX).contains(&block_bytes)
     }
 }
 
@@ -166,14 +167,14 @@ pub(super) fn agreed_state(writes: &[(u64, Bytes)]) -> Option<StoredIdentity> {
 /// Decodes slots. A slot that equals the previous one, as most do, is not decoded again.
 fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredIdentity>> {
     let mut blocks: Vec<Block<StoredIdentity>> = Vec::with_capacity(SLOTS);
-    let mut before: &[u8] = &[];
+    let mut previous_slot: &[u8] = &[];
     for slot in slots {
         let block = match blocks.last() {
-            Some(block) if core::ptr::eq(slot, before) || slot == before => block.clone(),
+            Some(block) if core::ptr::eq(slot, previous_slot) || slot == previous_slot => block.clone(),
             _ => block::decode(MAGIC, slot),
         };
         blocks.push(block);
-        before = slot;
+        previous_slot = slot;
     }
     blocks
 }
@@ -181,9 +182,9 @@ fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredId
 /// Picks the valid state of an identity file: the newest on which two slots agree.
 pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
     let blocks = decode_slots(image.chunks(BLOCK_BYTES).take(SLOTS));
-    let other =
+    let other_version =
         blocks.iter().find_map(|block| if let Block::OtherVersion(version) = block { Some(*version) } else { None });
-    if let Some(version) = other {
+    if let Some(version) = other_version {
         return Err(JournalError::OtherVersion { file: FileId::Identity, version });
     }
     let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
@@ -269,7 +270,7 @@ impl IdentityFile {
         self.counter += 1;
         self.stored.counter = self.counter;
         let (slot, last_change) = match self.rollback.take() {
-            Some(found) => (block::encode(MAGIC, &StoredIdentity { counter: self.counter, ..*found }), 0),
+            Some(picked_state) => (block::encode(MAGIC, &StoredIdentity { counter: self.counter, ..*picked_state }), 0),
             None => (block::encode(MAGIC, &self.stored), self.changes),
         };
         let update = Update { op, since: now, last_change, slot: slot.into(), is_second_half: false };

@@ -622,8 +622,8 @@ impl Journal {
             return Err(Fault::Disk { file, error });
         }
         if self.identity.awaits(op) {
-            let next = self.next_op();
-            self.identity.advance(now, next, out);
+            let next_op = self.next_op();
+            self.identity.advance(now, next_op, out);
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {
             self.complete_creation();
         } else if self.round.as_ref().is_some_and(|round| round.op == op) {
@@ -637,8 +637,8 @@ impl Journal {
 
     /// Abandons the file that a failed operation was creating, if nothing relies on that file yet.
     fn abandon_creation(&mut self, op: OpId) -> bool {
-        if let Some(successor) = self.creation.take_if(|creation| creation.op == op) {
-            self.snapshots.to_remove.extend(successor.old.map(FileId::Segment));
+        if let Some(abandoned) = self.creation.take_if(|creation| creation.op == op) {
+            self.snapshots.to_remove.extend(abandoned.old.map(FileId::Segment));
             return true;
         }
         self.snapshots.handle_disk_full(op)
@@ -736,8 +736,8 @@ impl Journal {
 
     /// Whether slots or commit index records are waiting, with no round in progress to write them.
     fn has_deferred_writes(&self) -> bool {
-        let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
-        waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
+        let has_waiting_data = !(self.unsealed.is_empty() && self.staged.is_empty());
+        has_waiting_data && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
     }
 
     /// The file of an operation in progress.

@@ -52,10 +52,10 @@ enum Verdict {
     Loss,
 }
 
-/// The decision table. `seal` is the condition of the record's id slot. `has_later_write` is true if there is evidence
+/// The decision table. `slot` is the condition of the record's id slot. `has_later_write` is true if there is evidence
 /// of a write made after this record's round was durable.
-fn verdict(body: BodyState, seal: SlotState, has_later_write: bool) -> Verdict {
-    match (body, seal, has_later_write) {
+fn verdict(body: BodyState, slot: SlotState, has_later_write: bool) -> Verdict {
+    match (body, slot, has_later_write) {
         (BodyState::Good, _, _) => Verdict::Keep,
         (BodyState::HeaderOnly | BodyState::Bad, SlotState::Good, _) => Verdict::Unknown,
         (BodyState::HeaderOnly | BodyState::Bad, SlotState::Blank, false) => Verdict::Torn,
@@ -94,19 +94,19 @@ pub(super) fn read_log(
 ) -> Result<Tail, JournalError> {
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
-    let mut records = None;
+    let mut record_count = None;
     for segment in segments(files, oldest, newest) {
-        let this = open_segment(disk, files, nonce, segment)?;
+        let opened = open_segment(disk, files, nonce, segment)?;
         let mut end = SegmentEnd::Open;
         if segment < newest {
             let next = open_segment(disk, files, nonce, segment + 1)?;
-            let after = if segment + 1 < newest { open_segment(disk, files, nonce, segment + 2)? } else { None };
-            end = end_of(disk, next.as_ref(), after.as_ref());
+            let after_next = if segment + 1 < newest { open_segment(disk, files, nonce, segment + 2)? } else { None };
+            end = end_of(disk, next.as_ref(), after_next.as_ref());
         }
-        (tail.cut, tail.previous_records, tail.items) = (0, records, Vec::new());
+        (tail.cut, tail.previous_records, tail.items) = (0, record_count, Vec::new());
         tail.segments.push((segment, Index::ZERO));
-        records = match this {
-            Some(this) => Some(read_segment(disk, &this, end, fold, &mut tail)),
+        record_count = match opened {
+            Some(opened) => Some(read_segment(disk, &opened, end, fold, &mut tail)),
             None if end == SegmentEnd::Exactly(0) => None,
             None => {
                 fold.replay((segment, 0), StoredRecord::Loss);
@@ -178,13 +178,13 @@ fn open_segment(
     Ok(None)
 }
 
-/// The number of records in a segment, as stated by one of the two following segments: `next`, or else `after`.
-fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> SegmentEnd {
+/// The number of records in a segment, as stated by one of the two following segments: `next`, or else `after_next`.
+fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after_next: Option<&OpenSegment>) -> SegmentEnd {
     let begin = |segment: &OpenSegment| segment.header.begin;
     let Some(next) = next else { return SegmentEnd::Sealed };
     let count = match begin(next) {
         Some(begin) => Some(begin.cut),
-        None => records_before(disk, next).or_else(|| after.and_then(begin)?.previous_records),
+        None => records_before(disk, next).or_else(|| after_next.and_then(begin)?.previous_records),
     };
     count.map_or(SegmentEnd::Sealed, SegmentEnd::Exactly)
 }
@@ -202,33 +202,33 @@ fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32>
 /// Returns the number of records in the segment.
 fn read_segment(
     disk: &mut dyn ReadDisk,
-    this: &OpenSegment,
+    opened: &OpenSegment,
     end: SegmentEnd,
     fold: &mut Fold<'_>,
     tail: &mut Tail,
 ) -> u32 {
-    let segment = this.header.segment;
-    let mut kept = Vec::new();
-    let mut reader = SegmentReader::new(disk, this, end);
-    let (mut highest, last_seal) = (Index::ZERO, reader.read_table());
+    let segment = opened.header.segment;
+    let mut tail_records = Vec::new();
+    let mut reader = SegmentReader::new(disk, opened, end);
+    let (mut highest_index, last_seal_start) = (Index::ZERO, reader.read_table());
     let records = reader.read(|ordinal, item, intact_header| {
-        highest = highest.max(item.index().unwrap_or(Index::ZERO));
-        if this.header.begin.is_some_and(|begin| ordinal == begin.copies) {
+        highest_index = highest_index.max(item.index().unwrap_or(Index::ZERO));
+        if opened.header.begin.is_some_and(|begin| ordinal == begin.copies) {
             fold.begin_incarnation((segment, ordinal));
         }
-        if end == SegmentEnd::Open && ordinal >= last_seal {
-            kept.push(item.clone());
+        if end == SegmentEnd::Open && ordinal >= last_seal_start {
+            tail_records.push(item.clone());
         }
         intact_header.into_iter().for_each(|header| fold.locate(header));
         fold.replay((segment, ordinal), item);
     });
-    if let Some(begin) = this.header.begin {
+    if let Some(begin) = opened.header.begin {
         fold.begin_incarnation((segment, begin.copies));
     }
-    tail.cut = last_seal;
-    tail.items.extend(kept);
-    tail.promised = tail.promised.max(this.header.promised).max(reader.promised);
-    tail.segments.last_mut().expect("the caller has added this segment").1 = highest;
+    tail.cut = last_seal_start;
+    tail.items.extend(tail_records);
+    tail.promised = tail.promised.max(opened.header.promised).max(reader.promised);
+    tail.segments.last_mut().expect("the caller has added this segment").1 = highest_index;
     records
 }
 
@@ -268,7 +268,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// An upper bound on the segment's record count, and the same bound capped by the size of the file.
+    /// Two upper bounds on the segment's record count. The first comes from the segment's header and its successor. The
+    /// second is also limited by the size of the file, which may be truncated.
     fn counts(&self) -> (u32, u32) {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
@@ -278,15 +279,15 @@ impl<'a> SegmentReader<'a> {
         (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
     }
 
-    /// Validates the records in order, after [`Self::read_table`]. Passes each record to `keep`: an intact record with
+    /// Validates the records in order, after [`Self::read_table`]. Passes each record to `visit`: an intact record with
     /// its header, a corrupt one as an unknown record or a loss. Returns the number of records in the segment that
     /// precede the first torn one.
-    fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
-        let (count, limit) = self.counts();
-        let mut next = Some(self.header.data_offset());
-        for ordinal in 0..limit {
+    fn read(&mut self, mut visit: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
+        let (count, count_in_file) = self.counts();
+        let mut next_offset = Some(self.header.data_offset());
+        for ordinal in 0..count_in_file {
             let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
-            let header = self.locate(ordinal, next, slot);
+            let header = self.locate(ordinal, next_offset, slot);
             let item = header.and_then(|header| self.read_record(&header));
             let body = match (header, &item) {
                 (Some(_), Some(_)) => BodyState::Good,
@@ -295,15 +296,15 @@ impl<'a> SegmentReader<'a> {
             };
             // Only a damaged record without a slot needs `was_durable`, which may search the whole file.
             let has_later_write = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
-            let known = header.or(slot.header());
-            match (verdict(body, SlotState::of(slot), has_later_write), item, known) {
-                (Verdict::Keep, Some(item), _) => keep(ordinal, item, header.as_ref()),
-                (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.without_payload(), None),
+            let known_header = header.or(slot.header());
+            match (verdict(body, SlotState::of(slot), has_later_write), item, known_header) {
+                (Verdict::Keep, Some(item), _) => visit(ordinal, item, header.as_ref()),
+                (Verdict::Unknown, _, Some(known_header)) => visit(ordinal, known_header.without_payload(), None),
                 (Verdict::Torn, ..) => return ordinal,
-                _ => keep(ordinal, StoredRecord::Loss, None),
+                _ => visit(ordinal, StoredRecord::Loss, None),
             }
-            next = known.map(|known| known.end());
-            self.located_end = self.located_end.max(next.unwrap_or(0));
+            next_offset = known_header.map(|known_header| known_header.end());
+            self.located_end = self.located_end.max(next_offset.unwrap_or(0));
         }
         count
     }
@@ -311,7 +312,7 @@ impl<'a> SegmentReader<'a> {
     /// Reads the id table. Finds the newest seal that has a readable slot, and returns that seal's first ordinal. Every
     /// earlier record is durable and sealed.
     fn read_table(&mut self) -> u32 {
-        let (mut last_seal, (_, limit)) = (0, self.counts());
+        let (mut last_seal_start, (_, limit)) = (0, self.counts());
         for ordinal in 0..limit {
             let slot = self.read_slot(ordinal);
             if slot == Slot::Blank {
@@ -322,11 +323,11 @@ impl<'a> SegmentReader<'a> {
             if let Some(header) = slot.header() {
                 // Slots are written only once their records and all earlier seals are durable.
                 self.durable_records = self.durable_records.max(header.round_last.saturating_add(1));
-                last_seal = last_seal.max(header.round_first);
+                last_seal_start = last_seal_start.max(header.round_first);
                 self.record_evidence(&header);
             }
         }
-        last_seal
+        last_seal_start
     }
 
     fn read_slot(&mut self, ordinal: u32) -> Slot {
@@ -340,14 +341,14 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Finds the header of a record: at `next`, where the previous record ends, or at the offset in the slot. Searches
-    /// the file only if neither offset is known.
-    fn locate(&mut self, ordinal: u32, next: Option<u64>, slot: Slot) -> Option<Header> {
-        let by_slot = slot.header().map(|header| header.offset);
-        let offsets = [next, by_slot.filter(|_| by_slot != next)];
-        let near = offsets.into_iter().flatten().find_map(|offset| self.header_at(offset, ordinal));
-        if near.is_some() || offsets != [None, None] {
-            return near;
+    /// Finds the header of a record: at `next_offset`, where the previous record ends, or at the offset in the slot.
+    /// Searches the file only if neither offset is known.
+    fn locate(&mut self, ordinal: u32, next_offset: Option<u64>, slot: Slot) -> Option<Header> {
+        let offset_in_slot = slot.header().map(|header| header.offset);
+        let offsets = [next_offset, offset_in_slot.filter(|_| offset_in_slot != next_offset)];
+        let header_at_known_offset = offsets.into_iter().flatten().find_map(|offset| self.header_at(offset, ordinal));
+        if header_at_known_offset.is_some() || offsets != [None, None] {
+            return header_at_known_offset;
         }
         self.search().get(&ordinal).copied()
     }
@@ -410,11 +411,11 @@ impl<'a> SegmentReader<'a> {
     /// Notes what a readable header or slot proves: which records were durable, and which view was promised.
     fn record_evidence(&mut self, header: &Header) {
         // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
-        let durable = match self.end {
+        let durable_count = match self.end {
             SegmentEnd::Sealed => header.round_last.saturating_add(1),
             SegmentEnd::Exactly(_) | SegmentEnd::Open => header.round_first,
         };
-        self.durable_records = self.durable_records.max(durable);
+        self.durable_records = self.durable_records.max(durable_count);
         self.promised = self.promised.max(header.promised);
     }
 }

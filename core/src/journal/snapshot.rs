@@ -54,9 +54,9 @@ const READ_ERRORS_MAX: u8 = 3;
 /// a new file.
 const SPARES_MIN: usize = 2;
 
-/// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
-pub fn checksum(before: u64, block: &[u8]) -> u64 {
-    xxh3_64_with_seed(block, before)
+/// The checksum of a stream after one more block. `previous` is the checksum of the blocks before it, 0 at the start.
+pub fn checksum(previous: u64, block: &[u8]) -> u64 {
+    xxh3_64_with_seed(block, previous)
 }
 
 /// The result of reading a block of a snapshot.
@@ -113,8 +113,11 @@ impl Draft {
 
     /// Adds a block to the seal, and returns the operation that writes it.
     pub(super) fn append(&mut self, data: &[u8]) -> DiskAction {
-        let before = self.blocks * u64::from(self.seal.block);
-        assert!(self.seal.length == before && data.len() <= self.seal.block as usize, "only the last block is short");
+        let full_blocks_bytes = self.blocks * u64::from(self.seal.block);
+        assert!(
+            self.seal.length == full_blocks_bytes && data.len() <= self.seal.block as usize,
+            "only the last block is short"
+        );
         let (offset, bytes) = (offset_of(&self.seal, self.blocks), frame(&self.seal, self.blocks, data));
         self.seal.length += data.len() as u64;
         self.seal.checksum = checksum(self.seal.checksum, data);
@@ -232,8 +235,8 @@ impl Snapshots {
         let surplus = self.spares.split_off(self.spares.len().min(spares_max));
         self.to_remove.extend(surplus.into_iter().map(FileId::Segment));
         for segment in segments {
-            let reusable = self.reusable.pop_front_if(|reusable| *reusable == segment).is_some();
-            if reusable && self.spares.len() < spares_max {
+            let is_reusable = self.reusable.pop_front_if(|reusable| *reusable == segment).is_some();
+            if is_reusable && self.spares.len() < spares_max {
                 self.spares.push_back(segment);
             } else {
                 self.to_remove.push_back(FileId::Segment(segment));
@@ -243,8 +246,8 @@ impl Snapshots {
 
     /// Releases space on a full disk: one file is kept for reuse, the others are removed.
     pub(super) fn release_spares(&mut self) {
-        let others = self.spares.split_off(self.spares.len().min(1));
-        self.to_remove.extend(others.into_iter().map(FileId::Segment));
+        let surplus = self.spares.split_off(self.spares.len().min(1));
+        self.to_remove.extend(surplus.into_iter().map(FileId::Segment));
     }
 
     /// The oldest segment with a record above `index`, or the segment `current` if no earlier segment has such a
@@ -325,8 +328,8 @@ impl Journal {
         };
         let draft = self.snapshots.draft.as_mut().expect("checked above");
         let seal = draft.seal;
-        let before = self.identity.stored.snapshot.replace(seal);
-        draft.replaced_file = before.map(|before| file_of(&before)).filter(|file| *file != file_of(&seal));
+        let old_seal = self.identity.stored.snapshot.replace(seal);
+        draft.replaced_file = old_seal.map(|old_seal| file_of(&old_seal)).filter(|file| *file != file_of(&seal));
         draft.seal_change = Some(self.identity.record_change());
         if losses_are_repaired {
             let oldest = self.snapshots.oldest_above(seal.index, current);
@@ -367,8 +370,9 @@ impl Journal {
             self.snapshots.read_errors.clear();
             self.locations.forget_up_to(draft.seal.index);
             let oldest = self.identity.stored.oldest_segment;
-            let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
-            let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
+            let obsolete_count = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
+            let segments: Vec<u64> =
+                self.snapshots.segments.drain(..obsolete_count).map(|(segment, _)| segment).collect();
             self.snapshots.release_segments(segments, self.spares_max(&draft.seal));
             self.snapshots.to_remove.extend(draft.replaced_file);
         }

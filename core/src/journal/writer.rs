@@ -161,8 +161,8 @@ impl Journal {
                 }
             }
             WriterStage::Running => {
-                let wanted = self.segment().is_half_full() && self.next_segment.is_none();
-                if wanted && self.creation.is_none() && self.may_create() {
+                let needs_next_segment = self.segment().is_half_full() && self.next_segment.is_none();
+                if needs_next_segment && self.creation.is_none() && self.may_create() {
                     self.create_next_segment(now, 0, out);
                 }
             }
@@ -209,8 +209,8 @@ impl Journal {
 
     fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
         let header = self.header(self.segment().number + 1, 0, bytes, None);
-        let reusable = self.has_standard_size(header.records, header.size);
-        let old = if reusable { self.snapshots.spares.pop_front() } else { None };
+        let can_reuse_file = self.has_standard_size(header.records, header.size);
+        let old = if can_reuse_file { self.snapshots.spares.pop_front() } else { None };
         self.create(now, &header, old, out);
     }
 
@@ -274,14 +274,14 @@ impl Journal {
     /// too small for the first staged record.
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
-        let fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
-        if !fits && self.creation.is_none() && self.may_create() {
+        let next_segment_fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
+        if !next_segment_fits && self.creation.is_none() && self.may_create() {
             self.create_next_segment(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
             self.start_round(now, 0, out);
         }
-        if fits && self.round.is_none() {
+        if next_segment_fits && self.round.is_none() {
             let Segment { number, next_ordinal: previous_records, highest_index, records, size, .. } = *self.segment();
             self.snapshots.segments.push((number, highest_index));
             if self.has_standard_size(records, size) {
@@ -294,26 +294,26 @@ impl Journal {
 
     /// Whether [`Journal::flush`] would start a round. Commit index records alone do not need one.
     pub(super) fn wants_round(&self) -> bool {
-        let seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
-        let wants = self.last_urgent > self.submitted || seal_now;
-        wants && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
+        let must_seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
+        let has_urgent_work = self.last_urgent > self.submitted || must_seal_now;
+        has_urgent_work && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
     }
 
     /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.
     pub(super) fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
-        let (mut fitting, mut bytes) = (0, 0);
+        let (mut fitting_count, mut bytes) = (0, 0);
         for item in &self.staged {
             bytes += item.footprint();
-            if !self.segment().has_room(fitting as u64 + 1, bytes) {
+            if !self.segment().has_room(fitting_count as u64 + 1, bytes) {
                 break;
             }
-            fitting += 1;
+            fitting_count += 1;
         }
-        if fitting == 0 && !self.staged.is_empty() {
+        if fitting_count == 0 && !self.staged.is_empty() {
             self.stage = WriterStage::Rolling { since: now };
             self.proceed(now, out);
         } else {
-            self.start_round(now, fitting, out);
+            self.start_round(now, fitting_count, out);
         }
     }
 
@@ -344,9 +344,9 @@ impl Journal {
     /// them.
     fn wants_seal(&self, now: Time) -> bool {
         let has_no_waiter = self.last_urgent <= self.submitted;
-        let due = self.unsealed_since + self.options.seal_delay_under_load() <= now
+        let is_seal_due = self.unsealed_since + self.options.seal_delay_under_load() <= now
             || self.unsealed.len() >= PENDING_SLOTS_MAX;
-        has_no_waiter || due || self.options.seal == Seal::Eager
+        has_no_waiter || is_seal_due || self.options.seal == Seal::Eager
     }
 
     /// Assigns the next positions in the current segment to `items`, and returns their headers.

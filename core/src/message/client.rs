@@ -190,14 +190,14 @@ impl ClientRequest {
         Self { caller, ..self }
     }
 
-    /// Sets the caller of a received request to the caller of its `connection`. If the request has a program name, the
-    /// connection keeps that name for its later requests.
+    /// Sets the caller of a received request to `connection_caller`, the caller of its connection. If the request has a
+    /// program name, the connection keeps that name for its later requests.
     #[inline]
-    pub fn set_caller(&mut self, connection: &mut Caller) {
+    pub fn set_caller(&mut self, connection_caller: &mut Caller) {
         if !self.caller.borrowed().is_anonymous() {
-            *connection = connection.with_program(self.caller.borrowed().program().unwrap_or_default());
+            *connection_caller = connection_caller.with_program(self.caller.borrowed().program().unwrap_or_default());
         }
-        self.caller = connection.clone();
+        self.caller = connection_caller.clone();
     }
 
     /// Identifies the request in its response.

@@ -35,7 +35,7 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn estimate_execution(&mut self) {
         let (log, batches) = (self.replica.log(), &mut self.long_batches);
-        let count = batches.pending.len();
+        let pending_before = batches.pending.len();
         for index in (batches.estimated.max(self.applied).next().0..=log.last().0).map(Index) {
             let Some((_, batch)) = &log.at(index).accepted else { continue };
             let requests = &mut batch.commands_with_callers().filter_map(|(caller, it)| Some((caller, it.payload()?)));
@@ -43,13 +43,15 @@ impl<S: Service> Node<S> {
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }
         batches.estimated = log.last();
-        if batches.pending.len() > count {
+        if batches.pending.len() > pending_before {
             self.update_pause(self.now);
         }
     }
 
-    /// Called at the start of each step. Execution time is measured as the longest gap between consecutive steps, up to
-    /// the next [`Input::Wake`](crate::Input::Wake), which always carries a fresh clock reading.
+    /// Called at the start of each step. The node has no clock, so the execution of a long batch shows only as a gap
+    /// between the times of two steps. The driver may pass an old time with the next inputs, but an
+    /// [`Input::Wake`](crate::Input::Wake) always carries a fresh one. So the longest gap up to the next `Wake` counts
+    /// as the execution time.
     #[inline]
     pub(super) fn measure_execution(&mut self, now: Time, is_wake: bool) {
         let batches = &mut self.long_batches;

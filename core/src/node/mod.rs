@@ -248,9 +248,9 @@ impl<S: Service> Node<S> {
         if let Some(index) = recovered.divergence {
             return Err(OpenError::Diverged(index));
         }
-        let held = recovered.entries.iter().map(|entry| entry.index);
+        let indexes = recovered.entries.iter().map(|entry| entry.index);
         let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
-        check_gaps(last_evicted, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
+        check_gaps(last_evicted, indexes, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
         // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
         // the rounds of valid views stay far below twice `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
@@ -387,23 +387,24 @@ impl<S: Service> Node<S> {
             return None;
         }
         let next_expiry = self.machine.next_expiry();
-        let running = self.participates();
+        let participates = self.participates();
         if !self.opening_notes.is_empty()
             || self.journal.wants_flush()
             || self.has_snapshot_work()
             || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
-            || running && self.watches.wants_turn()
-            || running && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))
+            || participates && self.watches.wants_turn()
+            || participates && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))
         {
             return Some((self.now, Timer::Turn));
         }
-        let replica = running.then(|| self.replica.deadline(self.now, next_expiry));
-        let watches = if running { self.watches.deadline(self.config.options.election_timeout) } else { None };
+        let replica_due = participates.then(|| self.replica.deadline(self.now, next_expiry));
+        let watches_due = if participates { self.watches.deadline(self.config.options.election_timeout) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
-        let since = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
-        let disk = since.map(|since| since + self.config.options.election_timeout);
-        let first = Time::earlier(Time::earlier(replica, self.journal.deadline()), Time::earlier(watches, disk));
+        let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
+        let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
+        let first =
+            Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
         first.map(|time| (time, Timer::Clock))
     }
 
@@ -596,10 +597,15 @@ impl<S: Service> Node<S> {
             self.replica.set_time_of_day(time_of_day.unwrap_or(UnixTime::UNKNOWN));
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
-            let time = |caller: CallerRef<'_>, payload: &[u8]| {
+            let execution_time = |caller: CallerRef<'_>, payload: &[u8]| {
                 machine.service().execution_time(Time::ZERO, &mut [(caller, payload)].into_iter())
             };
-            replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed, &time);
+            replica.end_turn(
+                &mut Turn { now: *now, rng, journal, out },
+                machine.next_expiry(),
+                &has_executed,
+                &execution_time,
+            );
         }
         self.journal.flush(self.now, out);
         is_urgent
@@ -607,11 +613,11 @@ impl<S: Service> Node<S> {
 
     /// Whether batches may carry the time of day: see [`level`](crate::level).
     fn stamps_time_of_day(&self) -> bool {
-        let Some(last) = self.machine.service().time_of_day().filter(|_| self.unix_ns > 0) else { return false };
-        let is_new = || self.machine.log_time() == Time::ZERO && self.origin() == Origin::Empty;
-        last.is_known()
+        let Some(last_time) = self.machine.service().time_of_day().filter(|_| self.unix_ns > 0) else { return false };
+        let is_new_cluster = || self.machine.log_time() == Time::ZERO && self.origin() == Origin::Empty;
+        last_time.is_known()
             || self.history.epoch_after(self.applied).level >= INSIGHT_LEVEL
-            || is_new() && self.replica.role() == Role::Leader && self.replica.may_use_level(INSIGHT_LEVEL)
+            || is_new_cluster() && self.replica.role() == Role::Leader && self.replica.may_use_level(INSIGHT_LEVEL)
     }
 
     /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers
@@ -665,9 +671,10 @@ impl<S: Service> Node<S> {
             self.with_turn(out, Replica::send_evicted);
         }
         self.estimate_execution();
-        let defers = self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
-        self.is_execution_deferred = defers && is_urgent;
-        if !defers {
+        let defers_execution =
+            self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
+        self.is_execution_deferred = defers_execution && is_urgent;
+        if !defers_execution {
             self.execute_all(out);
         }
         let applied = self.applied;
@@ -785,9 +792,9 @@ impl<S: Service> Node<S> {
         }
     }
 
-    fn stop(&mut self, out: &mut Vec<Output>, last: Output) {
+    fn stop(&mut self, out: &mut Vec<Output>, final_output: Output) {
         self.phase = Phase::Stopped;
-        out.push(last);
+        out.push(final_output);
     }
 
     fn with_turn<R>(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {

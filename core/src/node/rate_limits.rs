@@ -9,7 +9,8 @@ use core::num::NonZeroU32;
 
 /// Burst size: an idle user accumulates up to this much time's worth of requests.
 const BURST: Span = Span::secs(1);
-/// The cost of a command that is exempt from its user's rate limit. It is charged once, and again for each full KiB.
+/// The cost of a command that is exempt from its user's rate limit. Each command is charged this cost once, plus once
+/// more for each full KiB of its size.
 const EXEMPT_COST: Span = Span::millis(1);
 
 #[derive(Clone, Default, Debug)]

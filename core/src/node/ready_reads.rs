@@ -58,10 +58,10 @@ impl ReadyReads {
             return self.defer(read, &options.limits);
         }
         let tenant = read.tenant();
-        let (own, own_bytes) = self.queue.usage(tenant);
-        let fits = has_room(own_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
-        if !fits || !has_room(own, self.queue.len(), options.reads_max) {
-            return Err(RefusedRead { read, limit: (!fits).then_some(Limit::ReadyReadBytes) });
+        let (tenant_reads, tenant_bytes) = self.queue.usage(tenant);
+        let bytes_fit = has_room(tenant_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
+        if !bytes_fit || !has_room(tenant_reads, self.queue.len(), options.reads_max) {
+            return Err(RefusedRead { read, limit: (!bytes_fit).then_some(Limit::ReadyReadBytes) });
         }
         self.queue.push_back(tenant, memory_bytes(&read), read);
         Ok(())

@@ -50,11 +50,13 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
-        let kept = service.history_size();
-        self.peak_history_bytes = self.peak_history_bytes.max(kept);
-        let discarded = self.peak_history_bytes - kept;
-        if discarded >= self.config.options.snapshot_growth && discarded >= service.size().saturating_add(kept) / 2 {
-            self.peak_history_bytes = kept;
+        let history_bytes = service.history_size();
+        self.peak_history_bytes = self.peak_history_bytes.max(history_bytes);
+        let discarded_bytes = self.peak_history_bytes - history_bytes;
+        if discarded_bytes >= self.config.options.snapshot_growth
+            && discarded_bytes >= service.size().saturating_add(history_bytes) / 2
+        {
+            self.peak_history_bytes = history_bytes;
             self.replica.request_snapshot(self.applied);
         }
     }
@@ -199,10 +201,10 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    /// Returns the newest snapshot if it covers everything up to `above`. Otherwise returns `None`, and the next step
-    /// starts to take such a snapshot.
-    pub(super) fn snapshot_above(&mut self, above: Index) -> Result<Option<DurableSnapshot>, Refusal> {
-        let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= above);
+    /// Returns the newest snapshot if it covers everything up to `index_min`. Otherwise returns `None`, and the next
+    /// step starts to take such a snapshot.
+    pub(super) fn snapshot_above(&mut self, index_min: Index) -> Result<Option<DurableSnapshot>, Refusal> {
+        let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= index_min);
         if newest.is_some() {
             return Ok(newest);
         }
@@ -212,9 +214,9 @@ impl<S: Service> Node<S> {
         if !self.journal.can_write_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
-        // A snapshot that began before index `above` is applied would not cover that index.
-        if above <= self.applied {
-            self.replica.request_snapshot(above);
+        // A snapshot that began before index `index_min` is applied would not cover that index.
+        if index_min <= self.applied {
+            self.replica.request_snapshot(index_min);
         }
         Ok(None)
     }

@@ -171,9 +171,9 @@ impl QuorumSystem {
         if let (QuorumRule::Count(phase1), QuorumRule::Count(phase2)) = (&self.phase1, &self.phase2) {
             return usize::from(phase1 + phase2) >= self.members.len() + 2;
         }
-        let shares_only = |phase2, member| self.has_phase1_quorum(self.members.difference(phase2).with(member));
+        let can_overlap_only_in = |phase2, member| self.has_phase1_quorum(self.members.difference(phase2).with(member));
         let mut phase2_quorums = self.members.subsets().filter(|set| self.has_phase2_quorum(*set));
-        !phase2_quorums.any(|phase2| phase2.iter().any(|member| shares_only(phase2, member)))
+        !phase2_quorums.any(|phase2| phase2.iter().any(|member| can_overlap_only_in(phase2, member)))
     }
 
     /// The number of members in the smallest phase 2 quorum.
@@ -184,8 +184,8 @@ impl QuorumSystem {
             QuorumRule::Weight { weights, threshold } => {
                 let mut heaviest = weights.clone();
                 heaviest.sort_unstable_by(|one, other| other.cmp(one));
-                let fits = |count: &usize| total(&heaviest[..*count]) >= *threshold;
-                (0..=heaviest.len()).find(fits).expect("all members together are a quorum")
+                let is_quorum = |count: &usize| total(&heaviest[..*count]) >= *threshold;
+                (0..=heaviest.len()).find(is_quorum).expect("all members together are a quorum")
             }
         }
     }
@@ -195,8 +195,8 @@ impl QuorumSystem {
         match (&self.phase2, &self.phase1) {
             (QuorumRule::Count(phase2), QuorumRule::Count(phase1)) => {
                 // Every Q1 intersects every Q2 if and only if their sizes add up to more than the number of members.
-                let exceed = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
-                assert!(exceed, "a phase 1 quorum misses a phase 2 quorum");
+                let must_intersect = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
+                assert!(must_intersect, "a phase 1 quorum misses a phase 2 quorum");
                 None
             }
             (QuorumRule::Weight { weights, threshold: phase2 }, QuorumRule::Weight { threshold: phase1, .. })

@@ -408,13 +408,14 @@ impl Backlog {
         if request.is_urgent || !is_overloaded {
             return is_full.then_some(Span::ZERO);
         }
-        let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
+        let (global_delay_max, request_delay_max) =
+            (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
         // Without a measured rate, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_through(tenant, request.size());
-        let ahead = self.window.time_for(bytes_ahead as u64);
-        let delay = ahead.filter(|_| waited <= longest.times(2)).unwrap_or(waited);
-        (is_full || delay > bound).then(|| Span(delay.0 / 2).min(options.election_timeout))
+        let estimated_delay = self.window.time_for(bytes_ahead as u64);
+        let delay = estimated_delay.filter(|_| waited <= global_delay_max.times(2)).unwrap_or(waited);
+        (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
     }
 
     /// Urgent and ordinary commands are counted separately, so that neither kind can crowd out the other.
@@ -424,18 +425,18 @@ impl Backlog {
         if self.len() + other_commands < queue_max && self.bytes() < bytes_max {
             return true;
         }
-        let (own_urgent, own_urgent_bytes) = self.urgent.usage(tenant);
+        let (tenant_urgent, tenant_urgent_bytes) = self.urgent.usage(tenant);
         if is_urgent {
-            return has_room(own_urgent, self.urgent.len(), queue_max)
+            return has_room(tenant_urgent, self.urgent.len(), queue_max)
                 && (self.bytes() < bytes_max
-                    || has_room(own_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
+                    || has_room(tenant_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
         }
-        let (own, own_bytes) = self.ordinary.usage(tenant);
+        let (tenant_commands, tenant_bytes) = self.ordinary.usage(tenant);
         // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant is
         // queued.
-        let own = own + if own == self.ordinary.len() { other_commands } else { 0 };
-        has_room(own, self.ordinary.len() + other_commands, queue_max)
-            && has_room(own_bytes + own_urgent_bytes, self.bytes(), bytes_max)
+        let tenant_commands = tenant_commands + if tenant_commands == self.ordinary.len() { other_commands } else { 0 };
+        has_room(tenant_commands, self.ordinary.len() + other_commands, queue_max)
+            && has_room(tenant_bytes + tenant_urgent_bytes, self.bytes(), bytes_max)
     }
 
     // ---- Departure.

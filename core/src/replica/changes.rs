@@ -72,17 +72,17 @@ impl Replica {
     /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
     pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
-        let latest = match &mut self.role {
+        let latest_nonce = match &mut self.role {
             // Changes and urgent commands share a lane, so their message numbers arrive as one ascending sequence.
             Role::Leader(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, true)).or_insert((Incarnation(0), 0))
             }
             _ => return turn.ignore(Ignored::OldView),
         };
-        if nonce <= *latest {
+        if nonce <= *latest_nonce {
             return turn.ignore(Ignored::Duplicate);
         }
-        *latest = nonce;
+        *latest_nonce = nonce;
         let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
         turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
         turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
@@ -151,11 +151,11 @@ impl Replica {
     }
 
     /// Checks that the members can read an entry of this level. A disconnected member that is being removed is exempt.
-    fn check_versions(&self, changed: &Configuration, level: u32) -> Result<(), String> {
+    fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
         if level > self.options.level {
             return Err(format!("{} must not use level {level}: see `level` in its configuration", self.me));
         }
-        let affected = changed.quorums().members().union(self.links.verified());
+        let affected = configuration.quorums().members().union(self.links.verified());
         match affected.iter().find(|id| self.links.is_older_than(*id, level)) {
             Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
             None => Ok(()),
@@ -173,19 +173,19 @@ impl Replica {
         force: bool,
     ) -> Result<(), String> {
         let members = changed.quorums().members();
-        let mut new = NodeSet::EMPTY;
+        let mut new_voters = NodeSet::EMPTY;
         for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.links.voter(*id) != Some(**disk)) {
             self.check_new_disk(now, leader, id, *disk)?;
-            new.insert(id);
+            new_voters.insert(id);
         }
-        let is_responsive = |id: &NodeId| *id == self.me || new.contains(*id) || self.is_healthy(now, *id);
+        let is_responsive = |id: &NodeId| *id == self.me || new_voters.contains(*id) || self.is_healthy(now, *id);
         let live: NodeSet = members.iter().filter(is_responsive).collect();
         let quorums = changed.quorums();
         let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
         if !has_quorums(live) {
             return Err(format!("only {live} answer, and the new quorums would need more members"));
         }
-        match new.iter().find(|id| !force && !has_quorums(live.without(*id))) {
+        match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
             Some(id) => Err(format!(
                 "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
             )),
@@ -202,7 +202,7 @@ impl Replica {
             return Err(format!("disk {disk} is not up to date yet"));
         }
         match self.links.voter(id).filter(|_| id == self.me || self.acked_recently(leader, now, id)) {
-            Some(before) => Err(format!("{id} is still running with disk {before}; stop that process first")),
+            Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
             None => Ok(()),
         }
     }
@@ -210,11 +210,14 @@ impl Replica {
     /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
     /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
-        let recent = now - self.options.election_timeout;
+        let recent_since = now - self.options.election_timeout;
         self.links.status(id).is_some_and(|(status, at)| {
-            let is_close = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
-            let has_all = status.commit_index >= self.log.commit_index();
-            status.wants_vote && status.epoch == self.epoch() && at >= recent && (is_close || has_all)
+            let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
+            let has_all_entries = status.commit_index >= self.log.commit_index();
+            status.wants_vote
+                && status.epoch == self.epoch()
+                && at >= recent_since
+                && (is_nearly_current || has_all_entries)
         })
     }
 }

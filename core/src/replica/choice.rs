@@ -139,10 +139,10 @@ pub fn decide(
     let entries: Vec<(NodeId, &PromiseEntry)> =
         complete_answers().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
     let holders = |digest| -> NodeSet {
-        let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, held)| held == digest);
+        let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, accepted)| accepted == digest);
         entries.iter().filter(|(_, entry)| holds(entry)).map(|(node, _)| *node).collect()
     };
-    let held = |digest| (!holders(digest).is_empty()).then_some(digest);
+    let digest_if_held = |digest| (!holders(digest).is_empty()).then_some(digest);
     let with_batch = |decision: fn(Batch) -> Decision, digest| {
         let batches = entries.iter().filter_map(|(_, entry)| entry.accepted.as_ref().map(|(_, batch)| batch));
         let batch = batches.chain(fetched).find(|batch| batch.digest() == digest);
@@ -154,13 +154,15 @@ pub fn decide(
         if let (true, Some((_, digest))) = (entry.committed, entry.acceptance()) {
             return with_batch(Decision::Committed, digest);
         }
-        if let Some(digest) = entry.unknown.filter(|unknown| unknown.committed).and_then(|unknown| held(unknown.digest))
+        if let Some(digest) =
+            entry.unknown.filter(|unknown| unknown.committed).and_then(|unknown| digest_if_held(unknown.digest))
         {
             return with_batch(Decision::Committed, digest);
         }
     }
     // Rule 2.
-    let revealed = entries.iter().filter_map(|(_, entry)| entry.unknown.and_then(|u| Some((u.view, held(u.digest)?))));
+    let revealed =
+        entries.iter().filter_map(|(_, entry)| entry.unknown.and_then(|u| Some((u.view, digest_if_held(u.digest)?))));
     let accepted = entries.iter().filter_map(|(_, entry)| entry.acceptance());
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
@@ -169,25 +171,26 @@ pub fn decide(
     let mut hiding = silent;
     for (node, answer) in complete_answers() {
         let entry = answer.entries.get(&k);
-        let lost = answer.loss && !entry.is_some_and(|entry| entry.certain);
-        let above = entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
-        if lost || above || k <= answer.compacted_below {
+        let may_have_lost_record = answer.loss && !entry.is_some_and(|entry| entry.certain);
+        let has_newer_unknown =
+            entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
+        if may_have_lost_record || has_newer_unknown || k <= answer.compacted_below {
             hiding = hiding.with(*node);
         }
     }
     // An index that any member reports as committed is chosen. It is never filled with a no-op.
-    let chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
-    let compacted = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
+    let is_chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
+    let compacted_by = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
     // If a member knows the digest of the committed batch, and nobody holds that batch, no other batch may be proposed.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
     let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_below && !answer.has_lost_state);
-    let hides = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
+    let may_be_hidden = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
     match highest {
-        _ if hides => compacted.map_or(Decision::Wait, Decision::Install),
+        _ if may_be_hidden => compacted_by.map_or(Decision::Wait, Decision::Install),
         Some((_, digest)) if k <= known_chosen => with_batch(Decision::Committed, digest),
         Some((_, digest)) => with_batch(Decision::Propose, digest),
-        None if compacted.is_none() && !chosen && k > known_chosen => Decision::Propose(Batch::noop()),
-        None => compacted.map_or(Decision::Wait, Decision::Install),
+        None if compacted_by.is_none() && !is_chosen && k > known_chosen => Decision::Propose(Batch::noop()),
+        None => compacted_by.map_or(Decision::Wait, Decision::Install),
     }
 }
 
@@ -198,9 +201,13 @@ pub fn rules_out_later_entries(
     required: RequiredReports,
     answers: &BTreeMap<NodeId, Answer>,
 ) -> bool {
-    let clear: NodeSet =
+    let fully_reported: NodeSet =
         answers.iter().filter(|(_, answer)| answer.complete && !answer.loss).map(|(node, _)| *node).collect();
-    required.are_present(quorums, quorums.members().difference(clear), !silent_members(quorums, answers).is_empty())
+    required.are_present(
+        quorums,
+        quorums.members().difference(fully_reported),
+        !silent_members(quorums, answers).is_empty(),
+    )
 }
 
 /// The members without a complete answer.

@@ -210,8 +210,8 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         self.commits.note_chosen(index);
-        let held = entry.accepted.as_ref().filter(|_| entry.unknown.is_none());
-        match held {
+        let acceptance = entry.accepted.as_ref().filter(|_| entry.unknown.is_none());
+        match acceptance {
             Some((accepted, batch)) if *accepted >= view && batch.digest() == digest => {
                 self.commit(turn, index, Learned::Chosen);
             }
@@ -236,14 +236,14 @@ impl Replica {
     }
 
     fn learn_commit_index_as(&mut self, turn: &mut Turn, view: View, commit_index: Index, how: Learned) {
-        let scanned = self.commits.commit_index_of(view);
-        if commit_index <= scanned {
+        let previous_commit_index = self.commits.commit_index_of(view);
+        if commit_index <= previous_commit_index {
             return;
         }
         self.commits.view_commit_index = (view, commit_index);
         self.commits.commit_index = self.commits.commit_index.max(commit_index);
         self.commits.note_chosen(commit_index);
-        let first = scanned.max(self.log.commit_index()).next();
+        let first = previous_commit_index.max(self.log.commit_index()).next();
         for at in first.0..=commit_index.0.min(self.log.last().0) {
             self.commit_if_accepted_in(turn, view, Index(at), how);
         }
@@ -277,10 +277,11 @@ impl Replica {
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode another
     /// member may be asked instead: see [`Replica::next_in_ring`].
     pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
-        let incomplete = self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
-        let missing = self.lacks_batches() || incomplete;
+        let needs_repair_target =
+            self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
+        let needs_fetch = self.lacks_batches() || needs_repair_target;
         // Fetched batches are journalled, so a replica with a slow disk fetches later.
-        if self.commits.fetch.is_some() || !missing || self.is_snapshot_arriving() || self.is_backlogged(turn) {
+        if self.commits.fetch.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
         if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
@@ -292,11 +293,14 @@ impl Replica {
             return;
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
-        let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
-        let to = (from.0..=to.0).take(self.options.limits.fetch_entries).find(is_held).map_or(to, |at| Index(at - 1));
+        let has_large_batch = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
+        let to = (from.0..=to.0)
+            .take(self.options.limits.fetch_entries)
+            .find(has_large_batch)
+            .map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
-        let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
+        let uses_ring = self.options.thrifty == Thrifty::On && !needs_repair_target && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
             return;
@@ -320,8 +324,8 @@ impl Replica {
         let reachable = self.fetch_sources();
         let answering = reachable.difference(self.commits.silent_at(now, self.options.election_timeout));
         let step = |node: &NodeId| ring_step(self.me, *node);
-        let further = answering.iter().filter(|node| step(node) > self.commits.ring_position).min_by_key(step);
-        further.or_else(|| {
+        let next_member = answering.iter().filter(|node| step(node) > self.commits.ring_position).min_by_key(step);
+        next_member.or_else(|| {
             (self.commits.silent, self.commits.ring_position) = (NodeSet::EMPTY, 0);
             reachable.iter().min_by_key(step)
         })
@@ -343,23 +347,28 @@ impl Replica {
 
     /// Retries a fetch that has timed out, by asking another member.
     pub(super) fn retry_fetch(&mut self, turn: &mut Turn) {
-        let last = self.commits.fetch.as_ref().map(|fetch| fetch.peer);
+        let last_asked = self.commits.fetch.as_ref().map(|fetch| fetch.peer);
         let fetch_timeout = self.commits.fetch_timeout.max(self.retry_interval());
-        let late = self.commits.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= fetch_timeout);
-        if late.map(|fetch| (fetch.peer, fetch.at)).is_some_and(|(peer, at)| !self.may_be_in_flight(turn, peer, at)) {
+        let timed_out_fetch = self.commits.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= fetch_timeout);
+        if timed_out_fetch
+            .map(|fetch| (fetch.peer, fetch.at))
+            .is_some_and(|(peer, at)| !self.may_be_in_flight(turn, peer, at))
+        {
             self.commits.fetch = None;
-            if let Some(silent) = last {
+            if let Some(silent) = last_asked {
                 self.mark_silent(silent, turn.now);
                 self.advance_ring(silent);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
-        let incomplete = self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
+        let needs_repair_target =
+            self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
         let reachable = self.fetch_sources();
         let answering = reachable.difference(self.commits.silent_at(turn.now, self.options.election_timeout));
-        let leader =
-            self.followed_leader.filter(|leader| *leader != self.me && (incomplete || answering.contains(*leader)));
-        let next = || next_after(answering, last).or_else(|| next_after(reachable, last));
+        let leader = self
+            .followed_leader
+            .filter(|leader| *leader != self.me && (needs_repair_target || answering.contains(*leader)));
+        let next = || next_after(answering, last_asked).or_else(|| next_after(reachable, last_asked));
         if let Some(peer) = leader.or_else(next) {
             self.fetch_if_missing(turn, peer);
         }
@@ -427,19 +436,19 @@ impl Replica {
         entries: Vec<(Index, Batch)>,
     ) {
         self.commits.silent = self.commits.silent.without(from);
-        let longest = self.options.election_timeout.times(FETCH_TIMEOUT_MAX);
+        let timeout_max = self.options.election_timeout.times(FETCH_TIMEOUT_MAX);
         let fetch = self.commits.fetch.as_ref();
         let pending = fetch.filter(|fetch| nonce == (self.incarnation, fetch.counter) && fetch.peer == from);
-        let Some(took) = pending.map(|fetch| turn.now.since(fetch.at)) else {
+        let Some(round_trip) = pending.map(|fetch| turn.now.since(fetch.at)) else {
             if nonce.0 == self.incarnation {
                 self.commits.fetch_timeout =
-                    self.commits.fetch_timeout.max(self.retry_interval()).times(2).min(longest);
+                    self.commits.fetch_timeout.max(self.retry_interval()).times(2).min(timeout_max);
             }
             return turn.ignore(Ignored::Unasked);
         };
         self.commits.fetch = None;
-        let slow = took > self.commits.fetch_timeout.max(self.options.heartbeat);
-        self.commits.fetch_timeout = took.times(2).min(longest);
+        let was_slow = round_trip > self.commits.fetch_timeout.max(self.options.heartbeat);
+        self.commits.fetch_timeout = round_trip.times(2).min(timeout_max);
         if let Role::Leader(leader) = &self.role
             && entries.iter().any(|(index, batch)| {
                 leader.is_overtaken_by(*index, batch) || self.may_break_exclusivity(leader, *index)
@@ -447,7 +456,7 @@ impl Replica {
         {
             self.become_follower(turn, StepDown::Overtaken);
         }
-        let before = self.log.commit_index();
+        let old_commit_index = self.log.commit_index();
         for (index, batch) in &entries {
             if self.log.is_within_gap(*index, self.options.limits.log_gap_entries) {
                 self.learn_batch(turn, *index, batch, Learned::Fetched);
@@ -460,14 +469,14 @@ impl Replica {
             self.set_repair_target(commit_index);
         }
         self.after_commit(turn);
-        if self.log.commit_index() > before {
+        if self.log.commit_index() > old_commit_index {
             self.commits.ring_position = 0;
             self.catch_up(turn, from);
             self.fetch_if_missing(turn, from);
             self.conclude_promises(turn);
         } else {
             self.advance_ring(from);
-            if slow {
+            if was_slow {
                 self.mark_silent(from, turn.now);
             }
         }

@@ -82,8 +82,8 @@ impl Replica {
 
     /// The time until which this follower defers elections, because its leader may be executing a long batch.
     pub(super) fn leader_is_busy_until(&self) -> Time {
-        let follows = self.followed_leader.is_some() && self.disconnected_at.is_none();
-        if follows { self.busy_until } else { Time::ZERO }
+        let is_connected_to_leader = self.followed_leader.is_some() && self.disconnected_at.is_none();
+        if is_connected_to_leader { self.busy_until } else { Time::ZERO }
     }
 
     pub(super) fn bulk_grace_period(&self) -> Span {
@@ -97,26 +97,28 @@ impl Replica {
             .filter(|transfer| now.since(transfer.last_activity_at) < self.options.election_timeout)
     }
 
-    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. The
-    /// caller asks when an election is due, so that period reaches back to shortly before the leader fell silent.
+    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. This
+    /// function is called when the election timer fires, normally one to two election timeouts after the last message
+    /// from the leader. So three timeouts also cover the time shortly before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
-        let recent = self.options.election_timeout.times(3);
-        self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
+        let period = self.options.election_timeout.times(3);
+        self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < period)
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
     pub(super) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
-        let may_be =
+        let may_still_arrive =
             self.active_transfer(turn.now, peer).is_some_and(|transfer| transfer.drained_before <= requested_at);
-        if may_be {
+        if may_still_arrive {
             self.probe(turn, peer);
         }
-        may_be
+        may_still_arrive
     }
 
-    /// The highest index that may be fetched, at most `chosen`. No batch up to that index is still in flight from the
-    /// leader. If no batch up to that index is missing here, this function sends a probe, whose answer raises the
-    /// index.
+    /// The highest index that may be fetched, at most `chosen`. While bulk data moves on the link to the leader, a
+    /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
+    /// limited to [`BulkTransfer::delivered_until`]. If this replica has every batch up to that limit, and a later
+    /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.followed_leader.filter(|_| self.links.votes());
         let Some((leader, transfer)) =

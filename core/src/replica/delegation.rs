@@ -96,12 +96,12 @@ impl Replica {
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             // Do not delegate: the batch could reach `origin` before the message that tells `origin` its index.
             Delegate::Rotate(_) if origin.is_some() => None,
-            Delegate::Rotate(most) => {
+            Delegate::Rotate(delegates_max) => {
                 let leader = self.role.leader_mut();
                 leader.delegation_count += 1;
-                let turn = leader.delegation_count;
-                let delegates: NodeSet = self.delegates(now).take(usize::from(most)).collect();
-                let position = turn.checked_rem(delegates.len() as u64);
+                let rotation = leader.delegation_count;
+                let delegates: NodeSet = self.delegates(now).take(usize::from(delegates_max)).collect();
+                let position = rotation.checked_rem(delegates.len() as u64);
                 position.and_then(|position| delegates.iter().nth(position as usize))
             }
         };
@@ -118,18 +118,18 @@ impl Replica {
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
     /// the last resort.
     pub(super) fn replacement_coordinator(&self, now: Time, tried: NodeSet) -> NodeId {
-        let Delegate::Rotate(most) = self.options.delegate else { return self.me };
-        let mut others = self.delegates(now).take(usize::from(most));
+        let Delegate::Rotate(delegates_max) = self.options.delegate else { return self.me };
+        let mut others = self.delegates(now).take(usize::from(delegates_max));
         others.find(|node| !tried.contains(*node)).unwrap_or(self.me)
     }
 
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate holds up every later one.
     fn delegates(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let trusted = self.peers_by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
-        let middle = trusted.clone().count().saturating_sub(1) / 2;
-        let longest = trusted.clone().nth(middle).map_or(0, |(lag, _)| lag);
-        trusted.take_while(move |(lag, _)| *lag <= longest).map(|(_, node)| node)
+        let unsuspected = self.peers_by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
+        let middle = unsuspected.clone().count().saturating_sub(1) / 2;
+        let median_lag = unsuspected.clone().nth(middle).map_or(0, |(lag, _)| lag);
+        unsuspected.take_while(move |(lag, _)| *lag <= median_lag).map(|(_, node)| node)
     }
 
     /// Healthy members with their [lag](PeerLatency::lag), the fastest first. Ties are ordered by id, starting after
@@ -181,19 +181,19 @@ impl Replica {
         self.retry_proposals(turn);
         self.retry_delegations(turn);
         let me = self.me;
-        let running = self.delegations.running.values();
-        let running = running.filter(|running| running.resent == 0 && running.targets.is_some());
-        let running = running.map(|running| running.sent);
+        let delegations = self.delegations.running.values();
+        let delegations = delegations.filter(|delegation| delegation.resent == 0 && delegation.targets.is_some());
+        let delegation_send_times = delegations.map(|delegation| delegation.sent);
         let proposed = match &self.role {
             Role::Leader(leader) => Some(&leader.window),
             _ => None,
         };
         let proposed = proposed.into_iter().flat_map(Window::unchosen).map(|(_, slot)| slot);
         let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.targets.is_some() || slot.coordinator != me));
-        let sent = running.chain(proposed.map(|slot| slot.sent));
+        let send_times = delegation_send_times.chain(proposed.map(|slot| slot.sent));
         // A proposal that is late but not retransmitted yet waits for the regular retry timer.
         let retry_timeout = self.latency().retry_timeout(&self.options);
-        let due = sent.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
+        let due = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
         self.timers[Timer::Overdue] = due.unwrap_or(Time::NEVER);
     }
 
@@ -259,8 +259,8 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
-        let known = running.get(&index).filter(|known| known.digest == digest);
-        let accepted = known.map_or(NodeSet::EMPTY, |known| known.accepted);
+        let earlier_run = running.get(&index).filter(|earlier_run| earlier_run.digest == digest);
+        let accepted = earlier_run.map_or(NodeSet::EMPTY, |earlier_run| earlier_run.accepted);
         let holders = accepted.with(me).with(from);
         let targets = self.initial_acceptors(turn.now, index, holders);
         let running = &mut self.delegations.running;
@@ -326,13 +326,13 @@ impl Replica {
     /// Retransmits each late proposal to every member that has not accepted it.
     pub(super) fn retry_delegations(&mut self, turn: &mut Turn) {
         let (view, me, others) = (self.promised, self.me, self.others());
-        let known = self.commits.commit_index_of(view).max(self.log.commit_index());
+        let known_commit_index = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
         // Drop finished proposals. The leader already knows every batch up to its own commit index, and it can learn of
         // the batches that are committed here without this delegate's help.
         running.retain(|index, running| {
-            let held = log.at(*index).accepted.as_ref();
-            *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)
+            let acceptance = log.at(*index).accepted.as_ref();
+            *index > known_commit_index && acceptance.is_some_and(|(_, batch)| batch.digest() == running.digest)
         });
         let (retry_timeout, interval) = (latency.retry_timeout(options), retry_interval(options));
         let (now, running) = (turn.now, running.iter_mut());

@@ -72,21 +72,21 @@ impl Replica {
 
     /// Compares a follower's checkpoint with this leader's.
     pub(super) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
-        let Some((index, theirs)) = checkpoint else { return };
+        let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.checkpoints.at(index) else { return };
-        let members = self.members().len();
-        let majority = members / 2 + 1;
-        self.checkpoints.compared.insert(from, (index, theirs == state_hash));
-        if theirs == state_hash {
+        let member_count = self.members().len();
+        let majority = member_count / 2 + 1;
+        self.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
+        if follower_hash == state_hash {
             return;
         }
         turn.note(Note::StateDiffers { from, index });
         let compared = self.checkpoints.compared.values();
-        let differ = compared.clone().filter(|(_, agrees)| !agrees).count();
-        let agree = 1 + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
-        if members - differ < majority {
+        let differing_count = compared.clone().filter(|(_, agrees)| !agrees).count();
+        let agreeing_count = 1 + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
+        if member_count - differing_count < majority {
             self.stop_with_fault(Fault::State { index });
-        } else if agree >= majority {
+        } else if agreeing_count >= majority {
             turn.send(NodeSet::only(from), PeerMessage::Diverged { index, state_hash });
         }
     }

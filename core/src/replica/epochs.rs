@@ -187,9 +187,9 @@ impl Replica {
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
     pub(super) fn enter_epoch(&mut self, turn: &mut Turn) {
-        let recorded = self.epochs.recording_end.take().expect("the end was being recorded");
+        let recorded_end = self.epochs.recording_end.take().expect("the end was being recorded");
         let next = self.log.history().epoch_after(self.log.commit_index());
-        if next.first > recorded.next() {
+        if next.first > recorded_end.next() {
             // Another epoch has ended meanwhile. Its end is recorded first.
             return;
         }
@@ -198,11 +198,12 @@ impl Replica {
         self.links.enter(configuration.quorums().members(), &disks);
         let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
-        let opening = View::first_of(epoch);
-        // If another member has campaigned in the new epoch, this member was not the last leader of the old epoch.
+        let initial_view = View::first_of(epoch);
+        // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
+        // epoch, this member was not that last leader, even if it still believes that it leads.
         let campaigns =
-            matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= opening;
-        let view = if campaigns { View { round: opening.round + 1, node: self.me } } else { opening };
+            matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= initial_view;
+        let view = if campaigns { View { round: initial_view.round + 1, node: self.me } } else { initial_view };
         turn.journal.enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
         self.configuration = configuration;
         (self.epochs.first, self.epochs.is_entering) = (first, true);
@@ -297,8 +298,8 @@ impl Replica {
             return;
         }
         // If the change is not committed here yet, it lies above the commit index, and the epoch ends a window later.
-        let least = self.log.commit_index().plus(self.configuration.window());
-        self.commits.note_commit_index(self.epoch_boundary().unwrap_or(least));
+        let earliest_boundary = self.log.commit_index().plus(self.configuration.window());
+        self.commits.note_commit_index(self.epoch_boundary().unwrap_or(earliest_boundary));
         self.fetch_if_missing(turn, peer);
     }
 

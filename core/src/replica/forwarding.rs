@@ -225,18 +225,23 @@ impl Replica {
 
     /// Queues a command for the leader. Hands the request back if this replica does not forward it.
     pub(super) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
-        let forwards = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
-        if !forwards || self.forwards_to().is_none() {
+        let is_forwarded = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
+        if !is_forwarded || self.forwards_to().is_none() {
             return Some(request);
         }
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         let lag = self.forwards.proposed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
-        let is_loaded = self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        if is_loaded && request.is_urgent && request.waiter.can_change_member() && lag > self.options.election_timeout {
+        let has_bulk_traffic =
+            self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        if has_bulk_traffic
+            && request.is_urgent
+            && request.waiter.can_change_member()
+            && lag > self.options.election_timeout
+        {
             // The answer might come too late for a session or a lease. The leader answers sooner.
             return Some(request);
         }
-        if is_loaded && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
+        if has_bulk_traffic && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
             shed(turn, request.waiter, self.options.election_timeout);
         } else {
             self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
@@ -295,8 +300,8 @@ impl Replica {
             return;
         }
         let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.bulk_grace_period());
-        let moved = self.bulk_activity_at.unwrap_or(Time::ZERO);
-        let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
+        let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
+        let is_late = |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace;
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
@@ -392,11 +397,11 @@ impl Replica {
         let batch = self.log.committed(index).expect("executed entries are committed");
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
-        let matching = |(position, waiter): &(usize, Waiter)| {
+        let is_at_position = |(position, waiter): &(usize, Waiter)| {
             proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
         };
         let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
-        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(matching);
+        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
         mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
         matching
     }
@@ -415,7 +420,7 @@ impl Replica {
     ) {
         let reply =
             |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
-        let latest = match &mut self.role {
+        let latest_nonce = match &mut self.role {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
             {
@@ -423,10 +428,10 @@ impl Replica {
             }
             _ => None,
         };
-        let Some(latest) = latest.filter(|latest| **latest < nonce) else {
+        let Some(latest_nonce) = latest_nonce.filter(|latest| **latest < nonce) else {
             return reply(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
         };
-        *latest = nonce;
+        *latest_nonce = nonce;
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
         let is_congested = self.requests.backlog.is_congested(turn.now);
         if batch.is_large() && is_congested {

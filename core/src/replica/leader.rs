@@ -215,9 +215,9 @@ impl Leader {
 
     /// When to propose an empty batch, so that log time reaches `next_expiry`.
     pub(super) fn tick_at(&self, next_expiry: Option<Time>) -> Option<Time> {
-        let (last, at) = self.last_stamp;
+        let (last, issued_at) = self.last_stamp;
         let expiry = next_expiry.filter(|_| self.is_window_open)?;
-        (last <= expiry).then(|| at + expiry.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
+        (last <= expiry).then(|| issued_at + expiry.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
     }
 }
 

@@ -63,10 +63,10 @@ impl Replica {
             self.fetch_if_missing(turn, from);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
-        let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
+        let has_advanced = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind =
             matches!(&self.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
-        if status.wants_vote && advances && is_behind {
+        if status.wants_vote && has_advanced && is_behind {
             self.links.record_lag(from, turn.now);
         }
         self.links.record_status(from, status, turn.now);
@@ -129,8 +129,8 @@ impl Replica {
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
-        let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
-        let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
-        acknowledged.map(|ack| ack.heard_at).or_else(linked).map(|at| now.since(at))
+        let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
+        let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
+        last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
     }
 }

@@ -93,7 +93,7 @@ impl Grants {
 
     /// Ends the grant to `leader`, because that leader has released its lease.
     pub(super) fn release(&mut self, leader: NodeId) {
-        self.last = self.last.filter(|(granted, _)| *granted != leader);
+        self.last = self.last.filter(|(grantee, _)| *grantee != leader);
     }
 
     /// Grants a lease to `leader`, whose heartbeat is about to be acknowledged.

@@ -261,9 +261,9 @@ impl Links {
             peer.voter = Some(hello.nonce);
         }
         peer.incarnations.insert(hello.nonce, hello.incarnation);
-        let kept = [peer.voter, Some(hello.nonce)];
+        let protected_disks = [peer.voter, Some(hello.nonce)];
         if peer.incarnations.len() > DISKS_REMEMBERED_MAX
-            && let Some(old) = peer.incarnations.keys().copied().find(|disk| !kept.contains(&Some(*disk)))
+            && let Some(old) = peer.incarnations.keys().copied().find(|disk| !protected_disks.contains(&Some(*disk)))
         {
             peer.incarnations.remove(&old);
         }
@@ -444,10 +444,10 @@ impl Replica {
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         // A new cluster reaches `INSIGHT_LEVEL` without a reconfiguration, so only the journal records that level.
-        let marked = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
-        let level_min = marked.unwrap_or(0).max(self.log.history().level());
-        let rules = (level_min, self.epoch(), turn.now - self.options.heartbeat);
-        if let Some(why) = self.links.link_refusal(from, &hello, rules) {
+        let journal_level = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
+        let level_min = journal_level.unwrap_or(0).max(self.log.history().level());
+        let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
+        if let Some(why) = self.links.link_refusal(from, &hello, requirements) {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
@@ -532,7 +532,7 @@ impl Replica {
         self.links.bootstrapped_members.insert(self.me);
         if peer_is_complete || self.links.votes && self.links.bootstrapped_members == self.members() {
             self.links.is_bootstrap_complete = true;
-            let cluster = self.links.cluster().expect("bootstrapped");
+            let cluster = self.links.cluster().expect("the bootstrap is durable here");
             turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
             self.send_hello(turn, self.links.connected, false);
@@ -552,8 +552,8 @@ impl Replica {
         }
         // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
         // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a
-        // misconfiguration. In all cases, `is_outdated` says whether this node must stop.
-        let is_outdated = match why {
+        // misconfiguration.
+        let must_stop = match why {
             LinkRefusal::Incarnation => true,
             // If this disk has learned the bootstrap meanwhile, the refusal is void: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.bootstrapped,
@@ -561,7 +561,7 @@ impl Replica {
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
             _ => self.links.bootstrap.is_none(),
         };
-        if is_outdated {
+        if must_stop {
             self.stop_with_fault(Fault::Refused { by, why });
         } else {
             turn.note(Note::RefusedLink { peer: by, why });

@@ -39,22 +39,22 @@ const LOST_RECORDS_MAX: u64 = 1 << 24;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGap(pub Index, pub Index);
 
-/// Checks the indexes that a disk claims to hold, before the log allocates an entry for each index between them. `held`
-/// is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed. `loss` says
-/// whether records were lost that recovery cannot identify.
+/// Checks the indexes that a disk claims to hold, before the log allocates an entry for each index between them.
+/// `indexes` is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
+/// `loss` says whether records were lost that recovery cannot identify.
 ///
 /// A replica records every index that it holds, and never records an index more than [`GAP_MAX`] above the highest one
 /// recorded before. So unless records were lost, neighbours are at most that far apart, and the commit index is not
 /// above the last entry.
 pub fn check_gaps(
     base: Index,
-    held: impl Iterator<Item = Index>,
+    indexes: impl Iterator<Item = Index>,
     commit_index: Index,
     loss: bool,
 ) -> Result<(), LogGap> {
     let gap_max = if loss { GAP_MAX + LOST_RECORDS_MAX } else { GAP_MAX };
     let mut last = base;
-    for index in held {
+    for index in indexes {
         if index > last.plus(gap_max) {
             return Err(LogGap(last, index));
         }
@@ -177,7 +177,7 @@ impl Log {
     /// Drops the first batch in memory, which must be committed and stored at `location`.
     pub fn evict(&mut self, location: Location) {
         assert!(self.last_evicted() < self.commit_index, "only committed batches are evicted");
-        let (view, batch) = self.entries.pop_front().and_then(|entry| entry.accepted).expect("it is committed");
+        let (view, batch) = self.entries.pop_front().and_then(|entry| entry.accepted).expect("the entry is committed");
         assert!(batch.digest() == location.digest(), "the location is that of the committed batch");
         self.memory_bytes -= location.bytes();
         self.evicted_bytes += location.bytes();
@@ -223,8 +223,9 @@ impl Log {
     /// `base` must be above the commit index.
     pub fn install(&mut self, base: Index, history: ConfigurationHistory) {
         assert!(base > self.commit_index, "an older snapshot never replaces a newer state");
-        let known = usize::try_from(base.0 - self.last_evicted().0).unwrap_or(usize::MAX).min(self.entries.len());
-        for removed in self.entries.drain(..known) {
+        let covered_count =
+            usize::try_from(base.0 - self.last_evicted().0).unwrap_or(usize::MAX).min(self.entries.len());
+        for removed in self.entries.drain(..covered_count) {
             self.unknown_count -= u64::from(removed.unknown.is_some());
             self.memory_bytes -= removed.bytes();
         }
@@ -316,7 +317,7 @@ impl Log {
             return self.accept_evicted(view, index, &batch);
         }
         let entry = self.slot(index);
-        let before = entry.bytes();
+        let bytes_before = entry.bytes();
         let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
         if lost_commit.is_some_and(|unknown| unknown.digest != batch.digest()) {
             return Err(Diverged(index));
@@ -325,8 +326,12 @@ impl Log {
         // The replica knew this batch to be committed, but had lost the record's body. Now it has the batch again.
         let committed = lost_commit.is_some() && !entry.committed;
         match &mut entry.accepted {
-            Some((_, held)) if entry.committed && held.digest() != batch.digest() => return Err(Diverged(index)),
-            Some((accepted, held)) if *accepted == view && held.digest() == batch.digest() && !repaired => {
+            Some((_, stored_batch)) if entry.committed && stored_batch.digest() != batch.digest() => {
+                return Err(Diverged(index));
+            }
+            Some((accepted, stored_batch))
+                if *accepted == view && stored_batch.digest() == batch.digest() && !repaired =>
+            {
                 return Ok(Acceptance { needs_record: false, repaired, committed });
             }
             Some((accepted, _)) if entry.committed => *accepted = view.max(*accepted),
@@ -337,8 +342,8 @@ impl Log {
         if repaired {
             entry.unknown = None;
         }
-        let now = entry.bytes();
-        self.count_bytes(before, now);
+        let bytes_after = entry.bytes();
+        self.count_bytes(bytes_before, bytes_after);
         self.unknown_count -= u64::from(repaired);
         if committed {
             self.advance_commit_index();
@@ -383,9 +388,9 @@ impl Log {
             return if differs { Err(Diverged(index)) } else { Ok((false, false)) };
         }
         let entry = self.slot(index);
-        let held = entry.accepted.as_ref().is_some_and(|(_, held)| held.digest() == batch.digest());
+        let has_batch = entry.accepted.as_ref().is_some_and(|(_, stored)| stored.digest() == batch.digest());
         if entry.committed {
-            return if held { Ok((false, false)) } else { Err(Diverged(index)) };
+            return if has_batch { Ok((false, false)) } else { Err(Diverged(index)) };
         }
         if entry.unknown.as_ref().is_some_and(|unknown| unknown.committed && unknown.digest != batch.digest()) {
             return Err(Diverged(index));
@@ -398,7 +403,7 @@ impl Log {
         self.count_bytes(before, batch.bytes().len() as u64);
         self.clear_unknown(index);
         self.advance_commit_index();
-        Ok((true, !held))
+        Ok((true, !has_batch))
     }
 
     /// The first index about which a promise can report anything.
@@ -460,10 +465,10 @@ impl Log {
         &mut self.entries[at]
     }
 
-    /// Updates the byte counts for an entry whose size has changed from `before` to `now`, both in bytes.
-    fn count_bytes(&mut self, before: u64, now: u64) {
-        self.memory_bytes = self.memory_bytes - before + now;
-        self.bytes_added += now;
+    /// Updates the byte counts for an entry whose size has changed from `before` to `after`, both in bytes.
+    fn count_bytes(&mut self, before: u64, after: u64) {
+        self.memory_bytes = self.memory_bytes - before + after;
+        self.bytes_added += after;
     }
 
     fn clear_unknown(&mut self, index: Index) {
@@ -535,17 +540,17 @@ mod tests {
         for index in 1..=4 {
             log.commit(Index(index));
         }
-        let one = Batch::noop().bytes().len() as u64;
-        assert_eq!(log.bytes(), 6 * one);
+        let batch_bytes = Batch::noop().bytes().len() as u64;
+        assert_eq!(log.bytes(), 6 * batch_bytes);
         log.compact(Index(3), 2);
         assert_eq!((log.base(), log.commit_index(), log.last(), log.len()), (Index(2), Index(4), Index(6), 4));
         log.compact(Index(3), 2);
         assert_eq!((log.base(), log.committed(Index(3)), log.at(Index(5)).committed), (Index(3), None, false));
         assert_eq!(log.learn(Index(2), &Batch::noop()), Ok((false, false)), "compacted entries count as known");
         assert_eq!(log.learn(Index(6), &Batch::noop()), Ok((true, false)));
-        assert_eq!(log.bytes(), 3 * one, "a learned batch replaces the accepted one");
+        assert_eq!(log.bytes(), 3 * batch_bytes, "a learned batch replaces the accepted one");
         log.install(Index(5), history());
-        assert_eq!(log.bytes(), one);
+        assert_eq!(log.bytes(), batch_bytes);
         assert_eq!((log.base(), log.commit_index(), log.last()), (Index(5), Index(6), Index(6)));
         log.install(Index(100), history());
         assert_eq!(

@@ -483,8 +483,8 @@ impl Replica {
 
     /// The start-up settings of the members, as far as this node knows them.
     pub fn launches(&self) -> BTreeMap<NodeId, Launch> {
-        let own = self.options.launch.iter().map(|launch| (self.me, &**launch));
-        own.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
+        let own_launch = self.options.launch.iter().map(|launch| (self.me, &**launch));
+        own_launch.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
     }
 
     /// Number of commands that wait to be proposed.
@@ -633,7 +633,7 @@ impl Replica {
 
     fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
         let view = self.promised;
-        let was_active = self.is_leader_or_candidate();
+        let was_leader_or_candidate = self.is_leader_or_candidate();
         match core::mem::replace(&mut self.role, Role::Follower) {
             Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
@@ -643,7 +643,7 @@ impl Replica {
             self.followed_leader = None;
         }
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
-        if was_active {
+        if was_leader_or_candidate {
             self.refuse_waiting(turn);
         }
         self.reset_election_timer(turn);
@@ -705,7 +705,7 @@ fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
 }
 
-/// A random span shorter than `most`. Uses only integers, so that every machine computes the same value.
-fn jitter(rng: &mut ChaCha8Rng, most: Span) -> Span {
-    Span(((u128::from(rng.next_u64()) * u128::from(most.0)) >> 64) as u64)
+/// A random span shorter than `limit`. Uses only integers, so that every machine computes the same value.
+fn jitter(rng: &mut ChaCha8Rng, limit: Span) -> Span {
+    Span(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
 }

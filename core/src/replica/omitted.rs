@@ -55,9 +55,9 @@ impl Replica {
         }
     }
 
-    /// Asks one member for missing batches. Among the holders of the first missing batch, that member is the next one
-    /// after `last_asked`. The request considers the first `promise_entries` missing batches, and names those that the
-    /// member holds.
+    /// Asks one member for missing batches. The member is a holder of the first missing batch: the next such holder
+    /// after `last_asked`. Of the first `promise_entries` missing batches, the request names those that this member
+    /// holds.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))

@@ -102,8 +102,8 @@ impl Replica {
     fn next_proposal(&self, now: Time, next_expiry: Option<Time>) -> Option<Next> {
         let Role::Leader(leader) = &self.role else { return None };
         let next = leader.window.next();
-        let fills = || leader.fill_until >= next || self.epoch_boundary().is_some();
-        let tick_due = || fills() || leader.tick_at(next_expiry).is_some_and(|tick| now >= tick);
+        let must_fill_index = || leader.fill_until >= next || self.epoch_boundary().is_some();
+        let tick_due = || must_fill_index() || leader.tick_at(next_expiry).is_some_and(|tick| now >= tick);
         if !leader.is_window_open {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {
@@ -168,14 +168,14 @@ impl Replica {
     fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
         let has_lagging_learner = self.has_lagging_learner(turn.now);
         let leader = self.role.leader_mut();
-        let cut = BatchInputs {
+        let inputs = BatchInputs {
             index: leader.window.next(),
             stamp: leader.stamp(turn.now),
             has_executed,
             execution_time,
             has_lagging_learner,
         };
-        let (batch, origin) = self.requests.cut(turn, &self.options, &cut);
+        let (batch, origin) = self.requests.cut(turn, &self.options, &inputs);
         self.propose(turn, batch, false, origin);
     }
 
@@ -204,11 +204,11 @@ impl Replica {
     /// Whether the recovered range is committed, and also the batch that starts a restored cluster, if there is one.
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
-        let recovered = |leader: &Leader| {
+        let has_recovered = |leader: &Leader| {
             let last = leader.recovered_until.max(leader.window.last());
             !leader.is_window_open && leader.start_batch.is_none() && self.log.commit_index() >= last
         };
-        matches!(&self.role, Role::Leader(leader) if recovered(leader)) && !self.has_lost_state()
+        matches!(&self.role, Role::Leader(leader) if has_recovered(leader)) && !self.has_lost_state()
     }
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
@@ -216,7 +216,10 @@ impl Replica {
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
         let commit_index = self.log.commit_index();
         let leader = self.role.leader_mut();
-        assert!(!leader.is_window_open && commit_index >= leader.recovered_until, "the recovered range comes first");
+        assert!(
+            !leader.is_window_open && commit_index >= leader.recovered_until,
+            "the window opens once, after recovery"
+        );
         leader.is_window_open = true;
         if self.configuration.index_exclusivity() {
             leader.gap_until = leader.recovered_until.plus(self.configuration.window());

@@ -178,9 +178,9 @@ impl Replica {
         index: Option<Index>,
     ) {
         let incarnation = self.incarnation;
-        let answered =
+        let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
-        if !self.index_requests.reads.in_flight().is_some_and(answered) {
+        if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
             return turn.ignore(Ignored::Unasked);
         }
         match index {
@@ -222,8 +222,9 @@ impl Replica {
         if !matches!(self.role, Role::Leader(_)) {
             return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None });
         }
-        let known = self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
-        if known {
+        let is_duplicate =
+            self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
+        if is_duplicate {
             return turn.ignore(Ignored::Duplicate);
         }
         match self.lease_read_index(turn) {

@@ -185,9 +185,9 @@ impl Replica {
 
     pub(super) fn wants_confirm(&self) -> bool {
         // Reads that arrive during a round share the next one.
-        let opened = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
-        let reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
-        opened && (reads || self.index_requests.wants_round()) && self.may_vote()
+        let is_window_open = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
+        let has_waiting_reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
+        is_window_open && (has_waiting_reads || self.index_requests.wants_round()) && self.may_vote()
     }
 
     pub(super) fn confirm_reads(&mut self, turn: &mut Turn) {
@@ -210,16 +210,16 @@ impl Replica {
     /// instead. Heartbeat rounds that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
-        let stalls = self.is_disk_stalled(turn);
-        if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {
+        let is_stalled = self.is_disk_stalled(turn);
+        if is_stalled && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
         self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
         leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
-        leader.is_disk_stalled = stalls;
-        if stalls && leader.is_window_open && !is_alone && leader.window.last() <= self.log.commit_index() {
+        leader.is_disk_stalled = is_stalled;
+        if is_stalled && leader.is_window_open && !is_alone && leader.window.last() <= self.log.commit_index() {
             leader.fill_until(Some(leader.window.next()));
         }
         let Role::Leader(leader) = &self.role else { return };
@@ -235,7 +235,7 @@ impl Replica {
         let others = self.others();
         let leader = self.role.leader();
         let index = self.read_index(leader);
-        let confirms = leader.is_window_open && self.may_vote();
+        let confirms_reads = leader.is_window_open && self.may_vote();
         let leader = self.role.leader_mut();
         leader.round += 1;
         let (view, round) = (leader.view, leader.round);
@@ -245,12 +245,12 @@ impl Replica {
         if !turn.at_limit(Limit::LeaseRounds, leader.lease.pending_rounds() >= self.options.limits.lease_rounds) {
             leader.lease.heartbeat_sent(round, turn.now);
         }
-        if confirms && !self.reads.unsent.is_empty() {
+        if confirms_reads && !self.reads.unsent.is_empty() {
             turn.note(Note::ReadQueued { index });
             let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.unsent));
             self.reads.sent.push_back(ReadRound { round, index, since, at: turn.now, reads });
         }
-        if confirms {
+        if confirms_reads {
             self.index_requests.begin_round(round, index);
         }
         turn.send(others.union(self.links.learner_ids()), PeerMessage::Heartbeat { view, round, commit_index });
@@ -323,7 +323,7 @@ impl Replica {
         checkpoint: Option<(Index, u64)>,
     ) {
         let commit_index = self.log.commit_index();
-        let furthest = commit_index.plus(self.configuration.window());
+        let window_end = commit_index.plus(self.configuration.window());
         let Role::Leader(leader) = &mut self.role else {
             return turn.ignore(Ignored::OldView);
         };
@@ -338,7 +338,7 @@ impl Replica {
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
         leader.latency.heartbeat_acked(from, round, turn.now);
-        leader.fill_until(incomplete_until.map(|until| until.min(furthest)));
+        leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
         self.confirm_rounds(turn);
     }
@@ -371,12 +371,13 @@ impl Replica {
         if turn.journal.is_blocked() {
             return true;
         }
-        let room = turn.journal.full_since().filter(|_| self.is_log_full());
-        let due = turn
+        let full_since = turn.journal.full_since().filter(|_| self.is_log_full());
+        let write_expected_at = turn
             .journal
             .waiting_since()
             .map(|since| since + turn.journal.transfer_time().min(self.bulk_grace_period()));
-        Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+        Time::earlier(write_expected_at, full_since)
+            .is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
     /// Whether this leader's disk has not answered for an election timeout, and every entry of the pending disk write

@@ -122,12 +122,13 @@ impl Replica {
         let leader = self.role.leader();
         let (view, index) = (leader.view, leader.window.next());
         let digest = batch.digest();
-        let coordinates = coordinator == self.me;
-        let targets = if coordinates { self.initial_acceptors(turn.now, index, NodeSet::only(self.me)) } else { None };
+        let is_coordinator = coordinator == self.me;
+        let targets =
+            if is_coordinator { self.initial_acceptors(turn.now, index, NodeSet::only(self.me)) } else { None };
         let leader = self.role.leader_mut();
         leader.window.push(digest, turn.now, coordinator, targets);
         turn.note(Note::Proposed { view, index, digest, recovered });
-        if coordinates {
+        if is_coordinator {
             let acceptors = targets.unwrap_or(self.others());
             let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
@@ -143,7 +144,7 @@ impl Replica {
                 PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
             );
         }
-        if targets.is_some() || !coordinates {
+        if targets.is_some() || !is_coordinator {
             self.arm_overdue_timer(turn.now);
         }
         self.store(turn, view, index, batch, coordinator);
@@ -343,10 +344,10 @@ impl Replica {
         commit_index: Index,
     ) -> bool {
         // A delegate's message never makes a node promise a view that the node itself owns.
-        let known = view == self.promised || view > self.promised && view.node != self.me;
+        let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
         let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
         let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
-        if !known || !is_in_range || self.is_disk_behind(turn) {
+        if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }

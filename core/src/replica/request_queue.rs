@@ -167,28 +167,29 @@ impl RequestQueue {
     pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
-        let Some(old) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
+        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
         // A client cannot tell two answers on one connection apart, so one answer serves both attempts.
-        if old.connection().is_none() || old.connection() != request.waiter.connection() {
-            refuse(turn, old, Refusal::Deposed { leader: Some(me) });
+        if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
+            refuse(turn, old_waiter, Refusal::Deposed { leader: Some(me) });
         }
         true
     }
 
     #[cold]
     fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, request: &Request) -> Option<Waiter> {
-        let mut first = 0;
+        let mut first_waiter = 0;
         for ProposedBatch { index, batch, .. } in &self.proposed_batches {
-            let is_own = |at| {
+            let has_same_user = |at| {
                 let (caller, _) = batch.commands_with_callers().nth(at).expect("each waiter has a command");
                 caller.has_same_principal(request.caller.borrowed())
             };
-            if let Some(at) = (0..batch.len()).find(|at| self.waiters[first + at].write() == Some(write) && is_own(*at))
+            if let Some(at) =
+                (0..batch.len()).find(|at| self.waiters[first_waiter + at].write() == Some(write) && has_same_user(*at))
             {
                 forwarding::report_positions(turn, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
-                return Some(core::mem::replace(&mut self.waiters[first + at], request.waiter));
+                return Some(core::mem::replace(&mut self.waiters[first_waiter + at], request.waiter));
             }
-            first += batch.len();
+            first_waiter += batch.len();
         }
         None
     }
@@ -197,21 +198,21 @@ impl RequestQueue {
     /// Returns the batch and its origin. With [`Delegate::Forwarder`], each follower's commands get batches of their
     /// own, and the origin is the follower that forwarded them. If delegates rotate, the origin is a follower that
     /// [needs](needs_index_first) the leader's own `Accept`.
-    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &BatchInputs) -> (Batch, Option<NodeId>) {
-        let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
+    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
+        let is_ordinary_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
-        let (now, index, first) = (turn.now, cut.index, waiters.len());
+        let (now, index, first_waiter) = (turn.now, inputs.index, waiters.len());
         let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
         let mut origin = None;
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
             if let (Delegate::Rotate(_), Some((follower, ..))) = (options.delegate, waiter.forwarded_as())
-                && needs_index_first(&command, cut.has_executed)
+                && needs_index_first(&command, inputs.has_executed)
             {
                 origin = Some(follower);
             }
             if let Command::Request { session, sequence, payload, .. } = &mut command
                 && payload.len() >= LARGE_PAYLOAD_BYTES
-                && (cut.has_executed)(*session, *sequence)
+                && (inputs.has_executed)(*session, *sequence)
             {
                 payload.clear();
             }
@@ -222,20 +223,21 @@ impl RequestQueue {
         if !self.is_ordinary_next {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
-        let bytes = if is_permitted {
-            backlog.take_ordinary(turn, options, index.0, &mut room, cut.execution_time, &mut take)
+        let bytes = if is_ordinary_permitted {
+            backlog.take_ordinary(turn, options, index.0, &mut room, inputs.execution_time, &mut take)
         } else {
             0
         };
         if self.is_ordinary_next {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
-        self.is_ordinary_next = bytes == 0 && is_permitted && backlog.may_send_ordinary(now);
-        if cut.has_lagging_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_)) {
+        self.is_ordinary_next = bytes == 0 && is_ordinary_permitted && backlog.may_send_ordinary(now);
+        if inputs.has_lagging_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_))
+        {
             self.throttle = Throttle::BusySince(now);
         }
-        let batch = builder.finish(cut.stamp);
-        forwarding::report_positions(turn, (index, batch.digest()), 0, waiters.range(first..));
+        let batch = builder.finish(inputs.stamp);
+        forwarding::report_positions(turn, (index, batch.digest()), 0, waiters.range(first_waiter..));
         self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));
         self.proposed_batches.push_back(ProposedBatch {
@@ -265,8 +267,8 @@ impl RequestQueue {
         if let Throttle::BusySince(since) = self.throttle
             && self.backlog.window().in_flight() == 0
         {
-            let longest = self.backlog.window().target().times(PAUSE_FACTOR_MAX);
-            self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(longest));
+            let pause_max = self.backlog.window().target().times(PAUSE_FACTOR_MAX);
+            self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(pause_max));
         }
     }
 
@@ -342,15 +344,15 @@ impl RequestQueue {
     #[inline]
     pub(super) fn ready_at(&self, options: &Options, now: Time, waits_for_sync: bool) -> Option<Time> {
         let since = self.backlog.since()?;
-        let permitted = match self.backlog.may_send_urgent() {
+        let permitted_at = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
             false => self.ordinary_at(now).filter(|_| self.backlog.may_send_ordinary(now))?,
         };
         if self.backlog.fills_a_batch(options) {
-            return Some(permitted);
+            return Some(permitted_at);
         }
         let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
-        (!waits_for_sync).then(|| permitted.max(since + delay))
+        (!waits_for_sync).then(|| permitted_at.max(since + delay))
     }
 }
 

@@ -352,7 +352,9 @@ impl Replica {
 
     /// The disk has read a block: sends it to the peer that waits for it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
-        let is_requested = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
+        let is_requested = |(_, wanted_seal, wanted_number): &mut (NodeId, SnapshotSeal, u64)| {
+            *wanted_seal == seal && *wanted_number == number
+        };
         let Some((to, _, _)) = self.snapshots.pending_block_reads.extract_if(.., is_requested).next() else { return };
         if let BlockRead::Done(data) = read {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
@@ -388,22 +390,36 @@ impl Replica {
         self.snapshots.bytes_added_at_latest = self.log.bytes_added();
     }
 
-    fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index, state_bytes: u64) -> bool {
+    fn wants_snapshot(
+        &self,
+        now: Time,
+        snapshot_index: Index,
+        snapshot_bytes: u64,
+        applied: Index,
+        state_bytes: u64,
+    ) -> bool {
         let interval = self.options.snapshot_interval;
-        // True if a multiple of the interval lies above `newest` and at or below `applied`.
-        let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0 && length <= LARGE_SNAPSHOT_BYTES;
-        let (growth, grown) =
+        // True if a multiple of the interval lies above `snapshot_index` and at or below `applied`.
+        let by_count = interval > 0
+            && applied.0 - applied.0 % interval > snapshot_index.0
+            && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
+        let (growth_threshold, log_growth) =
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
         // While the state grows, the next snapshot is larger than the last one, and most of the log is live data.
-        let next_length = length.max(state_bytes);
-        let by_growth = growth > 0 && grown >= growth.max(length) && grown >= self.deferred_growth(now, next_length);
-        let sending = self.is_recent(self.snapshots.peer_served_at, now);
+        let next_length = snapshot_bytes.max(state_bytes);
+        let by_growth = growth_threshold > 0
+            && log_growth >= growth_threshold.max(snapshot_bytes)
+            && log_growth >= self.deferred_growth(now, next_length);
+        let is_peer_copying = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
-        let copying = self.is_recent(self.snapshots.client_served_at, now);
-        let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
-        let by_need = newest < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
-        by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
+        let is_client_copying = self.is_recent(self.snapshots.client_served_at, now);
+        let by_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
+        let by_need = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
+        by_length
+            || !is_peer_copying
+                && !is_client_copying
+                && (by_count || by_growth || by_need || snapshot_index < self.log.base())
     }
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
@@ -433,10 +449,10 @@ impl Replica {
         self.options.journal.persistence != Persistence::None && self.is_log_filled(1)
     }
 
-    /// Whether the log has reached `1 / part` of its maximum length, in entries or in bytes.
-    fn is_log_filled(&self, part: u64) -> bool {
+    /// Whether the log has reached `1 / divisor` of its maximum length, in entries or in bytes.
+    fn is_log_filled(&self, divisor: u64) -> bool {
         let Options { length, length_bytes, .. } = &self.options;
-        self.log.len() * part >= *length || self.log.bytes() * part >= *length_bytes
+        self.log.len() * divisor >= *length || self.log.bytes() * divisor >= *length_bytes
     }
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
@@ -444,8 +460,9 @@ impl Replica {
     /// not kept, because the snapshot has replaced their segments.
     pub fn compact_to(&mut self, index: Index) {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
-        let before = core::mem::replace(&mut self.snapshots.durable_index, index);
-        let to = if self.is_log_filled(2) { index } else { before.max(self.log.last_evicted().min(index)) };
+        let previous_snapshot_index = core::mem::replace(&mut self.snapshots.durable_index, index);
+        let to =
+            if self.is_log_filled(2) { index } else { previous_snapshot_index.max(self.log.last_evicted().min(index)) };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 

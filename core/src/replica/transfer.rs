@@ -104,11 +104,11 @@ impl Replica {
             return refuse("the configuration is changing".to_string());
         }
         let mut eligible = self.successors(turn.now);
-        let answers = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
+        let responds = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
         match to {
             Some(to) if to == self.me => refuse(format!("{to} leads already")),
             Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
-            Some(to) if !answers(to) => refuse(format!("{to} does not respond to the leader")),
+            Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
             Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
             Some(to) => Ok(to),
             None => eligible
@@ -130,14 +130,14 @@ impl Replica {
         if !self.proceed_with_transfer(turn) {
             return;
         }
-        let following = self.followed_leader.filter(|leader| *leader != self.me);
+        let new_leader = self.followed_leader.filter(|leader| *leader != self.me);
         let result = match &mut self.role {
             Role::Leader(leader) if leader.view == view => {
                 leader.successor = None;
                 Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
             }
-            Role::Follower if self.promised > view && following.is_some() => Ok(()),
-            _ => Err(Refusal::Deposed { leader: following }),
+            Role::Follower if self.promised > view && new_leader.is_some() => Ok(()),
+            _ => Err(Refusal::Deposed { leader: new_leader }),
         };
         self.end_requested_transfer(turn, result);
     }
@@ -153,7 +153,7 @@ impl Replica {
     /// Forgets the client of a closed connection. The transfer continues.
     pub(super) fn forget_transfer_client(&mut self, connection: ConnectionId) {
         if let Some(handover) = &mut self.handover {
-            handover.waiter.take_if(|(waits, _)| *waits == connection);
+            handover.waiter.take_if(|(client, _)| *client == connection);
         }
     }
 

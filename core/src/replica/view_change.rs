@@ -171,11 +171,11 @@ impl Replica {
         self.reset_election_timer(turn);
         // Clients must not be referred to a leader that has gone silent.
         self.followed_leader = None;
-        let bound = self.promise_blocked_until(self.me);
-        if turn.now < bound {
+        let blocked_until = self.promise_blocked_until(self.me);
+        if turn.now < blocked_until {
             // The leader may still rely on a lease that this node granted, so this node cannot promise a view of its
             // own. All followers' grants end at about the same time, so jitter keeps them from campaigning all at once.
-            self.timers[Timer::Election] = bound + jitter(turn.rng, self.options.heartbeat);
+            self.timers[Timer::Election] = blocked_until + jitter(turn.rng, self.options.heartbeat);
             return;
         }
         if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
@@ -241,9 +241,9 @@ impl Replica {
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
         let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
         turn.send(NodeSet::only(from), reply);
-        let bound = turn.now < self.promise_blocked_until(from);
+        let is_blocked_by_lease = turn.now < self.promise_blocked_until(from);
         self.progress.has_stopped_renewing |=
-            bound && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
+            is_blocked_by_lease && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
     }
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
@@ -380,8 +380,8 @@ impl Replica {
     /// finish no matter how slow links and disks are.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
-        let more = self.options.election_timeout.times((1 << self.candidacy_timeouts) - 1);
-        self.timers[Timer::Election] = self.timers[Timer::Election] + more;
+        let backoff = self.options.election_timeout.times((1 << self.candidacy_timeouts) - 1);
+        self.timers[Timer::Election] = self.timers[Timer::Election] + backoff;
     }
 
     pub(super) fn candidacy_durable(&mut self, turn: &mut Turn, view: View) {
@@ -413,14 +413,14 @@ impl Replica {
     }
 
     pub(super) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
-        let reach = self.log.last().plus(self.options.limits.log_gap_entries as u64);
+        let storable_until = self.log.last().plus(self.options.limits.log_gap_entries as u64);
         let Role::Candidate(candidate) = &mut self.role else {
             return turn.ignore(Ignored::Unasked);
         };
         if candidate.view != promise.view || !candidate.is_durable {
             return turn.ignore(Ignored::Unasked);
         }
-        if turn.at_limit(Limit::LogGapEntries, promise.end > reach) {
+        if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
             // others from campaigning.
             if promise.commit_index > self.log.commit_index() {

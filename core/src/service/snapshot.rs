@@ -202,8 +202,8 @@ impl<S: Service> Restorer<S> {
     /// Restores the next bytes of the stream.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.stream.extend_from_slice(bytes);
-        let mut read = 0;
-        while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
+        let mut consumed_bytes = 0;
+        while let Some((length, rest)) = self.stream[consumed_bytes..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > SNAPSHOT_PART_MAX {
                 return Err(SnapshotError);
@@ -223,9 +223,9 @@ impl<S: Service> Restorer<S> {
                 self.machine = self.machine.blank(head.index, head.log_time, head.stamp_filter);
                 self.machine.enter(history.epoch_after(head.index));
             }
-            read += 4 + length;
+            consumed_bytes += 4 + length;
         }
-        self.stream.drain(..read);
+        self.stream.drain(..consumed_bytes);
         Ok(())
     }
 

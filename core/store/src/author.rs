@@ -128,10 +128,12 @@ pub struct ProgramName<'a> {
 
 impl<'a> ProgramName<'a> {
     pub fn parse(name: &'a str) -> Self {
-        let place = name.rsplit_once(' ').and_then(|(rest, place)| Some((rest, place.rsplit_once('@')?)));
-        let (rest, (login, host)) = place.unwrap_or((name, ("", "")));
-        let numbered = rest.strip_suffix(']').and_then(|rest| rest.rsplit_once('['));
-        let (program, process) = numbered.and_then(|(program, id)| Some((program, id.parse::<u32>().ok()?))).unzip();
+        let login_and_host =
+            name.rsplit_once(' ').and_then(|(rest, login_and_host)| Some((rest, login_and_host.rsplit_once('@')?)));
+        let (rest, (login, host)) = login_and_host.unwrap_or((name, ("", "")));
+        let program_and_id = rest.strip_suffix(']').and_then(|rest| rest.rsplit_once('['));
+        let (program, process) =
+            program_and_id.and_then(|(program, id)| Some((program, id.parse::<u32>().ok()?))).unzip();
         let [login, host] = [login, host].map(|text| Some(text).filter(|text| !text.is_empty()));
         Self { program: program.unwrap_or(rest), process, login, host }
     }

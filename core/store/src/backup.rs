@@ -49,7 +49,8 @@ impl BackupFilter {
         Ok(kept)
     }
 
-    /// The snapshot's position in the stream of changes, from one of its first parts. `None` if there is no stream.
+    /// The snapshot's position in the stream of changes, from one of its first parts. `None` if the store records
+    /// no such stream.
     pub fn point(&self) -> Option<Point> {
         self.point
     }

@@ -513,7 +513,7 @@ impl<'a> Writer<'a> {
         Self { has_room_for_any_item: true, may_count_by_index: true, ..self }
     }
 
-    /// Whether this is the first count of a request that only reads.
+    /// Uses up the permission to count by the key index. Returns true only for the first count of a read-only request.
     pub fn take_index_count(&mut self) -> bool {
         core::mem::take(&mut self.may_count_by_index)
     }

@@ -454,14 +454,14 @@ fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> R
 fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
     let (from, to) = parse_direction(words.first().ok_or("the link is missing")?)?;
     let all = words.last() == Some(&"all");
-    let wanted = &words[1..words.len() - usize::from(all)];
+    let pattern = &words[1..words.len() - usize::from(all)];
     let mut matching = Vec::new();
     for (position, envelope) in cluster.network.iter().enumerate() {
         let link_matches = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
         let text = cluster.observer.ledger.replace_digests(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
-        let kind_matches = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
-        if link_matches && kind_matches && wanted.iter().all(|word| shown.contains(word)) {
+        let kind_matches = pattern.first().is_none_or(|kind| shown.first() == Some(kind));
+        if link_matches && kind_matches && pattern.iter().all(|word| shown.contains(word)) {
             matching.push(position);
         }
     }
@@ -559,11 +559,11 @@ fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
     let line = status(cluster, id).unwrap_or_else(|error| error);
     let shown: Vec<&str> = line.split_whitespace().collect();
     for word in words {
-        let met = match word.strip_prefix('!') {
+        let is_satisfied = match word.strip_prefix('!') {
             Some(unwanted) => !shown.contains(&unwanted),
             None => shown.contains(word),
         };
-        if !met {
+        if !is_satisfied {
             return Err(format!("expected `{word}` of: {line}"));
         }
     }

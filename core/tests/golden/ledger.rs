@@ -110,11 +110,11 @@ impl Ledger {
             Note::Chosen { index, digest, .. }
             | Note::Committed { index, digest, .. }
             | Note::Applied { index, digest, .. } => {
-                let (first, by) = *self.chosen.entry(index).or_insert((digest, node));
+                let (first, first_node) = *self.chosen.entry(index).or_insert((digest, node));
                 if first != digest {
-                    return Err(
-                        self.replace_digests(&format!("{node} has {digest} at {index}, {by} has {first}: {note}"))
-                    );
+                    return Err(self.replace_digests(&format!(
+                        "{node} has {digest} at {index}, {first_node} has {first}: {note}"
+                    )));
                 }
             }
             _ => {}

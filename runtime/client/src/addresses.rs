@@ -1,7 +1,7 @@
 //! Parses the member addresses that an application passes to a client.
 
 /// Returns each address as `host:port`. With TLS, an address may begin with `https://`.
-pub(crate) fn parse_addresses(given: impl IntoIterator<Item: ToString>, has_tls: bool) -> Result<Vec<String>, String> {
+pub(crate) fn parse_addresses(texts: impl IntoIterator<Item: ToString>, has_tls: bool) -> Result<Vec<String>, String> {
     let parse = |text: String| {
         let address = text.strip_prefix("https://").unwrap_or(&text);
         if !address.rsplit_once(':').is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok()) {
@@ -12,7 +12,7 @@ pub(crate) fn parse_addresses(given: impl IntoIterator<Item: ToString>, has_tls:
         }
         Ok(address.to_owned())
     };
-    let addresses: Vec<String> = given.into_iter().map(|text| parse(text.to_string())).collect::<Result<_, _>>()?;
+    let addresses: Vec<String> = texts.into_iter().map(|text| parse(text.to_string())).collect::<Result<_, _>>()?;
     if addresses.is_empty() {
         return Err("no address is given; give the HOST:PORT of a member".to_owned());
     }

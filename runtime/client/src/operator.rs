@@ -216,9 +216,11 @@ impl Operator {
         loop {
             if let Ok(roster) = self.roster() {
                 let epoch = roster.in_force.epoch;
-                let is_due = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
+                let should_propose_again = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
                 match roster.progress_of(change) {
-                    ChangeProgress::Pending if is_due && epoch < change.epoch && is_from_leader(&roster) => {
+                    ChangeProgress::Pending
+                        if should_propose_again && epoch < change.epoch && is_from_leader(&roster) =>
+                    {
                         // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the
                         // outcome.
                         _ = self.propose(&roster, change, force);

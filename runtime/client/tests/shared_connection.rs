@@ -111,8 +111,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let operations = [submit(&mut driver), submit(&mut driver)];
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
     assert_eq!(node.peers.len(), 1, "both lanes share a connection");
-    let [(ignored, _), (served, _)] = node.peers[0].writes[..] else { unreachable!() };
-    node.peers[0].answer(served);
+    let [(ignored_session, _), (served_session, _)] = node.peers[0].writes[..] else { unreachable!() };
+    node.peers[0].answer(served_session);
     let mut pending = operations.to_vec();
     run_until(&mut driver, &mut node, |driver, _| {
         driver.completions().for_each(|ended| pending.retain(|operation| *operation != ended.operation));
@@ -122,8 +122,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     // The served lane gets a response now and then. The ignored lane gets none, so it leaves the connection, and must
     // not use that connection again.
     run_until(&mut driver, &mut node, |_, node| {
-        node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
-        node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)
+        node.peers[0].send(&ClientResponse::Done { tag: served_session.index.0 });
+        node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored_session)
     });
     assert_eq!(driver.connections(), 2, "the other lane has kept the first connection");
 
@@ -140,7 +140,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         assert_eq!(driver.completions().next(), None);
     }
 
-    node.peers[1].answer(ignored);
+    node.peers[1].answer(ignored_session);
     let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
         completion = driver.completions().next();

@@ -76,7 +76,8 @@ impl Compactor {
             return None;
         }
         let by_age = expired.filter(|_| member.usage.history.used > self.retention.small_bytes);
-        let candidates = [(self.over_budget(member), CompactionCause::Memory), (by_age, CompactionCause::Age)];
+        let candidates =
+            [(self.revision_to_fit_budget(member), CompactionCause::Memory), (by_age, CompactionCause::Age)];
         let (revision, cause) = candidates.into_iter().max_by_key(|(revision, _)| *revision)?;
         let revision = revision.filter(|revision| *revision > member.oldest_revision)?;
         self.proposed = Some(cause);
@@ -105,14 +106,15 @@ impl Compactor {
 
     /// If the history exceeds its limit, estimates the compaction revision that shrinks it to 7/8 of the limit. The
     /// estimate assumes equally sized revisions; the next check corrects any error.
-    fn over_budget(&self, member: &MemberStatus) -> Option<Revision> {
+    fn revision_to_fit_budget(&self, member: &MemberStatus) -> Option<Revision> {
         let (store_bytes, used) = (self.retention.store_bytes, member.usage.history.used);
         let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);
         if used <= limit {
             return None;
         }
         let (oldest, newest) = (member.oldest_revision.0, member.status.revision.0);
-        let kept = u128::from(newest.saturating_sub(oldest)) * u128::from(limit - limit / 8) / u128::from(used);
-        Some(Revision(newest - kept as u64))
+        let kept_revisions =
+            u128::from(newest.saturating_sub(oldest)) * u128::from(limit - limit / 8) / u128::from(used);
+        Some(Revision(newest - kept_revisions as u64))
     }
 }

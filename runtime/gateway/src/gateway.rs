@@ -315,26 +315,26 @@ impl Gateway {
     }
 
     /// Aborts a connection's streams, largest first, until at least `bytes` bytes are freed. Returns the bytes freed.
-    /// Does nothing if the streams together hold less than `held_min`.
-    pub fn shed(&mut self, connection: ConnectionId, bytes: usize, held_min: usize) -> Option<usize> {
+    /// Does nothing if the streams together hold less than `buffered_min`.
+    pub fn shed(&mut self, connection: ConnectionId, bytes: usize, buffered_min: usize) -> Option<usize> {
         let mut streams = self.protocol(connection)?.abortable_streams();
-        for (number, held) in &mut streams {
+        for (number, buffered) in &mut streams {
             let call = self.call_by_stream.get(&StreamId { connection, number: *number });
-            *held += call.map_or(0, |call| self.calls.memory_of(*call));
+            *buffered += call.map_or(0, |call| self.calls.memory_of(*call));
         }
-        if streams.iter().map(|(_, held)| held).sum::<usize>() < held_min {
+        if streams.iter().map(|(_, buffered)| buffered).sum::<usize>() < buffered_min {
             return None;
         }
-        streams.sort_unstable_by_key(|(number, held)| (*held, *number));
+        streams.sort_unstable_by_key(|(number, buffered)| (*buffered, *number));
         // The call's write may have been executed, so use a status code that clients treat as an unknown outcome.
         let what = "the memory for clients is used up, and this call holds the most";
         let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
         let (protocol, mut events, mut freed) = (self.protocol_mut(connection)?, Vec::new(), 0);
         while freed < bytes
-            && let Some((number, held)) = streams.pop()
+            && let Some((number, buffered)) = streams.pop()
         {
             protocol.abort(number, error.clone(), &mut events);
-            freed += held;
+            freed += buffered;
         }
         events.into_iter().for_each(|event| self.handle(connection, event));
         self.update_memory(connection);
@@ -443,13 +443,13 @@ impl Gateway {
         identify: impl AsyncFnOnce(&Call) -> Result<Caller, error::Error> + 'static,
     ) {
         if !self.calls.has_room(&client.0) {
-            return self.identified(waiting, Err(error::TOO_MANY_REQUESTS));
+            return self.finish_identification(waiting, Err(error::TOO_MANY_REQUESTS));
         }
         let serve = async |call: Call| identify(&call).await.map(|caller| call.report_caller(caller));
         self.unidentified.insert(self.calls.start(client, false, |call| Box::pin(serve(call))), waiting);
     }
 
-    fn identified(&mut self, waiting: Unidentified, result: Result<Caller, error::Error>) {
+    fn finish_identification(&mut self, waiting: Unidentified, result: Result<Caller, error::Error>) {
         match (waiting, result) {
             (Unidentified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
             (Unidentified::Request(request), Ok(caller)) => {
@@ -466,9 +466,9 @@ impl Gateway {
 
     /// Authenticates an HTTP request, and then passes it to the driver.
     fn accept_request(&mut self, connection: ConnectionId, request: HttpRequest) {
-        let is_checked = request.scope != Scope::Monitoring && self.is_auth_enabled();
+        let needs_auth_check = request.scope != Scope::Monitoring && self.is_auth_enabled();
         let (header, bytes) = (credentials_of(request.request.headers()), request.request.body().len());
-        if !is_checked || header.is_none() && bytes == 0 {
+        if !needs_auth_check || header.is_none() && bytes == 0 {
             return self.requests.push(request);
         }
         let caller = request.caller.clone();
@@ -576,12 +576,15 @@ impl Gateway {
         let mut events = Vec::new();
         // Do not answer the preface while starting. If a gRPC client got an answer, it would send its calls to this
         // member, and would not retry a refused write.
-        let is_premature = connection.has_pending_http2_preface()
+        let is_http2_before_start = connection.has_pending_http2_preface()
             && !self.calls.has_member_started()
             && connection.scope != Scope::Monitoring;
-        let result =
-            if is_premature { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
-        if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
+        let result = if is_http2_before_start {
+            Err("the member is starting".to_owned())
+        } else {
+            connection.advance(now, &mut events)
+        };
+        if result.is_ok() && connection.protocol().is_some_and(Protocol::needs_decompression) {
             self.connections_to_decompress.insert(id);
         }
         self.update_memory(id);
@@ -668,6 +671,7 @@ impl Gateway {
         }
     }
 
+    /// Starts or refuses a call. `undecoded_json` is the call's method if the call has yet to decode its JSON body.
     fn open(
         &mut self,
         stream: StreamId,
@@ -675,7 +679,7 @@ impl Gateway {
         caller: Caller,
         credentials: Option<HeaderValue>,
         needs_leader: bool,
-        undecoded: Option<&'static json::Method>,
+        undecoded_json: Option<&'static json::Method>,
     ) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
@@ -683,7 +687,7 @@ impl Gateway {
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
         } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller))
-            || !self.has_room_for_stranger(stream.connection, &caller, path)
+            || !self.has_room_for_unauthenticated(stream.connection, &caller, path)
         {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
@@ -691,21 +695,21 @@ impl Gateway {
         } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
         } else if let Some((need, serve)) = services::find(path) {
-            let is_checked = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
+            let needs_auth_check = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
             let admit = async move |mut call: Call| {
-                if is_checked {
+                if needs_auth_check {
                     call.admit(credentials, need).await?;
                 }
-                if let Some(method) = undecoded {
+                if let Some(method) = undecoded_json {
                     call.decode_json(method).await?;
                 }
                 serve(call).await
             };
             let client = (caller, self.is_confidential(stream.connection));
-            let is_ready = !is_checked && undecoded.is_none();
-            let call = self
-                .calls
-                .start(client, needs_leader, |call| if is_ready { serve(call) } else { Box::pin(admit(call)) });
+            let can_serve_at_once = !needs_auth_check && undecoded_json.is_none();
+            let call = self.calls.start(client, needs_leader, |call| {
+                if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) }
+            });
             self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
             *self.in_flight_counts.entry(stream.connection).or_default() += 1;
@@ -719,7 +723,7 @@ impl Gateway {
 
     /// Caps the calls of unauthenticated clients, which could otherwise use up the call limit: some methods need no
     /// authentication, and a call may stay open forever.
-    fn has_room_for_stranger(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
+    fn has_room_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
         const PROBES_OF_CONNECTION_MAX: usize = 16;
         const CALLS_OF_ADDRESS_MAX: usize = 1024;
         if self.scope(connection) == Scope::Monitoring {
@@ -759,12 +763,12 @@ impl Gateway {
                     if let Some(stream) = self.detach(call, result.as_ref().err()) {
                         self.finish(stream, result);
                     } else if let Some((waiting, error)) = self.unidentified.remove(&call).zip(result.err()) {
-                        self.identified(waiting, Err(error));
+                        self.finish_identification(waiting, Err(error));
                     }
                 }
                 CallOutput::Identified(call, caller) => {
                     if let Some(waiting) = self.unidentified.remove(&call) {
-                        self.identified(waiting, Ok(caller));
+                        self.finish_identification(waiting, Ok(caller));
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call) {
                         self.record_login(stream.connection, caller);
                     }

@@ -112,11 +112,11 @@ impl Method {
     }
 }
 
-const OWN_REPLY: &str = "this member encoded the reply";
+const VALID_REPLY: &str = "the reply is valid, because this member has encoded it";
 
 fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
     DynamicMessage::decode(descriptor.clone(), message)
-        .expect(OWN_REPLY)
+        .expect(VALID_REPLY)
         .serialize_with_options(&mut Serializer::new(text), &SERIALIZE_OPTIONS)
         .expect("writing to a vector cannot fail");
 }
@@ -153,10 +153,10 @@ impl Encoder {
             }
             // etcd's messages have no fixed-width fields, so a varint follows every field key.
             let mut rest = &part[..];
-            let (tag, wire_type) = decode_key(&mut rest).expect(OWN_REPLY);
-            let number = decode_varint(&mut rest).expect(OWN_REPLY);
+            let (tag, wire_type) = decode_key(&mut rest).expect(VALID_REPLY);
+            let number = decode_varint(&mut rest).expect(VALID_REPLY);
             let length = if wire_type == WireType::LengthDelimited { number as usize } else { 0 };
-            let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(OWN_REPLY));
+            let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(VALID_REPLY));
             message.bytes_left -= prefix + length;
             message.begin_value(&field, text);
             if prefix + length > part.len() {

@@ -50,7 +50,7 @@ pub enum PasswordJob {
 
 /// The result of a [`PasswordJob`].
 pub struct PasswordResult {
-    /// The hash of the password. `None` if it does not match.
+    /// The hash of the password. `None` if the password is wrong.
     pub hash: Option<String>,
     /// Secret random bytes, from which the gateway derives tokens.
     pub entropy: [u8; 32],
@@ -72,7 +72,7 @@ struct Waiting {
 struct Queue {
     jobs: FairQueue<Waiting>,
     /// The users for whom this address has tried a password that is not verified. Unknown names are left out.
-    guessed: BTreeSet<Tenant>,
+    guessed_users: BTreeSet<Tenant>,
     paused_until: Time,
 }
 
@@ -97,8 +97,8 @@ impl Passwords {
         if let PasswordJob::Verify { password, hash: Some(hash) } = &job {
             let digest = Sha256::new_with_prefix(Sha256::digest(hash)).chain_update(password).finalize();
             if !self.verified.contains::<Fingerprint>(fingerprint.insert(digest.into())) {
-                self.queues.entry(address).or_default().guessed.insert(user);
-            } else if !self.queues.get(&address).is_some_and(|queue| queue.guessed.contains(&user)) {
+                self.queues.entry(address).or_default().guessed_users.insert(user);
+            } else if !self.queues.get(&address).is_some_and(|queue| queue.guessed_users.contains(&user)) {
                 return self.done.push_back((request, Ok(Some(hash.clone()))));
             }
         }
@@ -126,7 +126,7 @@ impl Passwords {
                     self.verified.pop_first();
                 }
                 self.verified.insert(fingerprint);
-                queue.guessed.remove(&user);
+                queue.guessed_users.remove(&user);
             }
         }
         self.done.push_back((request, result.map(|result| result.hash).ok_or(OVERLOADED)));
@@ -135,8 +135,9 @@ impl Passwords {
 
     /// Completes the jobs that have expired or hit the cache, and starts the next job.
     pub fn advance(&mut self, now: Time) {
-        let busy = self.running.map(|_| self.current);
-        let is_ready = |address: &Address, queue: &Queue| queue.paused_until <= now && busy != Some(*address);
+        let running_address = self.running.map(|_| self.current);
+        let is_ready =
+            |address: &Address, queue: &Queue| queue.paused_until <= now && running_address != Some(*address);
         for (_, queue) in self.queues.iter_mut().filter(|(address, queue)| is_ready(address, queue)) {
             let is_verified = |it: &Waiting| it.fingerprint.is_some_and(|it| self.verified.contains(&it));
             while let Some(first) = queue.jobs.pop_front_if(|it| it.deadline <= now || is_verified(it)) {
@@ -148,7 +149,8 @@ impl Passwords {
             }
         }
         self.queues.retain(|address, queue| !queue.jobs.is_empty() || !is_ready(address, queue));
-        let ready = self.queues.iter().filter(|(address, queue)| busy.is_none() && is_ready(address, queue));
+        let ready = self.queues.iter().filter(|(address, queue)| running_address.is_none() && is_ready(address, queue));
+        // Round robin: the next address after the current one, wrapping around.
         let next = ready.map(|(address, _)| *address).min_by_key(|address| (*address <= self.current, *address));
         if let Some((address, first)) =
             next.and_then(|next| Some((next, self.queues.get_mut(&next)?.jobs.pop_front()?)))

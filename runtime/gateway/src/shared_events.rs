@@ -45,7 +45,7 @@ mod tests {
             let mut shared = SharedEvents::default();
             for byte in 0..=capacity as u8 {
                 let encoded = shared.get_or_encode(&vec![byte; length].into(), Bytes::clone);
-                let again = shared.get_or_encode(&vec![byte; length].into(), |_| panic!("it is in the cache"));
+                let again = shared.get_or_encode(&vec![byte; length].into(), |_| panic!("a cache miss"));
                 assert!(again.as_ptr() == encoded.as_ptr() && again[0] == byte);
             }
             assert_eq!(shared.cache.len(), capacity);

@@ -48,7 +48,7 @@ pub(crate) enum Event {
         credentials: Option<http::HeaderValue>,
         /// The client wants an error if this member has no leader.
         needs_leader: bool,
-        /// If set, the only message is a body in JSON, which the call decodes.
+        /// Set for a call in JSON. Its only message is the request's body, which the call itself decodes.
         undecoded: Option<&'static crate::json::Method>,
     },
     Message {
@@ -160,7 +160,7 @@ pub(crate) trait Protocol {
     fn respond(&mut self, stream: u32, response: Response<Bytes>);
 
     /// Whether compressed messages wait for [`Protocol::decompress`].
-    fn has_compressed(&self) -> bool {
+    fn needs_decompression(&self) -> bool {
         false
     }
 
@@ -189,7 +189,7 @@ struct Buffers {
 pub(crate) struct Pipe(Rc<RefCell<Buffers>>);
 
 impl Pipe {
-    /// Lets `append` add received bytes.
+    /// Calls `append` with the input buffer, to which it adds the received bytes.
     pub fn receive(&self, append: impl FnOnce(&mut BytesMut)) {
         let buffers = &mut *self.0.borrow_mut();
         append(&mut buffers.input);

@@ -19,10 +19,11 @@ fn header(package: &str) -> String {
 }
 
 fn files(root: &Path) -> Vec<String> {
-    let own = fs::read_dir(root.join("proto/ios")).expect("the folder exists");
-    let mut own: Vec<String> = own.map(|file| format!("ios/{}", file.unwrap().file_name().display())).collect();
-    own.sort();
-    ETCD_FILES.into_iter().map(str::to_owned).chain(own).collect()
+    let ios_files = fs::read_dir(root.join("proto/ios")).expect("the folder exists");
+    let mut ios_files: Vec<String> =
+        ios_files.map(|file| format!("ios/{}", file.unwrap().file_name().display())).collect();
+    ios_files.sort();
+    ETCD_FILES.into_iter().map(str::to_owned).chain(ios_files).collect()
 }
 
 #[test]
@@ -57,7 +58,7 @@ fn openapi_file_matches_the_definitions() {
 
 fn assert_up_to_date(path: &Path, expected: &[u8]) {
     if std::env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(path, expected).expect("the messages can be written");
+        fs::write(path, expected).expect("the generated file can be written");
     }
     let committed = fs::read(path).unwrap_or_default();
     assert!(

@@ -181,7 +181,7 @@ impl Ring {
                     assert_eq!(
                         ring.submission().len(),
                         pending,
-                        "every submitted transfer is finished, because none waits for data"
+                        "only unsubmitted transfers are pending, because a submitted one never waits for data"
                     );
                     return self.disable(&error);
                 }

@@ -42,7 +42,7 @@ impl<T> Slab<T> {
         match self.free.pop() {
             Some(slot) => self.slots[slot as usize] = Slot { key, value: Some(value) },
             None => {
-                assert!(self.slots.len() < 1 << SLOT_BITS, "the connection limits keep the number of slots far lower");
+                assert!(self.slots.len() < 1 << SLOT_BITS, "the connection limits keep a slab far below 2^24 slots");
                 self.slots.push(Slot { key, value: Some(value) });
             }
         }

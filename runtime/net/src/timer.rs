@@ -28,11 +28,11 @@ impl Timer {
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
         let remaining = until(now, deadline);
-        let fires_in_time = now < self.fires_at && self.fires_at <= deadline;
-        if remaining.is_zero() || !fires_in_time && !self.set_after(remaining) {
+        let is_already_set = now < self.fires_at && self.fires_at <= deadline;
+        if remaining.is_zero() || !is_already_set && !self.set_after(remaining) {
             return Some(remaining);
         }
-        if !fires_in_time {
+        if !is_already_set {
             self.fires_at = deadline;
         }
         None

@@ -6,7 +6,7 @@ use iosdb_net::clock::unix_seconds;
 use std::collections::VecDeque;
 
 /// Interval between scans of the whole connection table for certificates that need rechecking.
-const SEARCH_INTERVAL: Span = Span::secs(1);
+const SCAN_INTERVAL: Span = Span::secs(1);
 /// Maximum number of checks in one loop iteration. A certificate reload affects all connections, and each check
 /// verifies a signature.
 const CHECKS_PER_TURN: usize = 16;
@@ -14,19 +14,19 @@ const CHECKS_PER_TURN: usize = 16;
 #[derive(Default)]
 pub(super) struct CertificateChecks {
     /// `None` while there is no connection with TLS.
-    next_search: Option<Time>,
+    next_scan: Option<Time>,
     /// Connections that the last scan marked for a recheck. Some may be closed already.
-    due: Vec<ConnectionId>,
+    to_recheck: Vec<ConnectionId>,
 }
 
 impl CertificateChecks {
     /// Schedules a scan, unless one is pending. Called for each new TLS connection.
     pub(super) fn start(&mut self, now: Time) {
-        self.next_search.get_or_insert(now + SEARCH_INTERVAL);
+        self.next_scan.get_or_insert(now + SCAN_INTERVAL);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        if self.due.is_empty() { self.next_search } else { Some(Time::ZERO) }
+        if self.to_recheck.is_empty() { self.next_scan } else { Some(Time::ZERO) }
     }
 }
 
@@ -36,15 +36,15 @@ impl Clients {
             return;
         }
         let (checks, unix_seconds) = (&mut self.certificate_checks, unix_seconds());
-        if checks.due.is_empty() {
-            checks.next_search = None;
+        if checks.to_recheck.is_empty() {
+            checks.next_scan = None;
             for (id, connection) in self.table.iter_mut() {
                 let Some(tls) = connection.pipe.tls() else { continue };
                 checks.start(now);
-                checks.due.extend(tls.needs_check(unix_seconds).then_some(id));
+                checks.to_recheck.extend(tls.needs_check(unix_seconds).then_some(id));
             }
         }
-        for id in checks.due.split_off(checks.due.len().saturating_sub(CHECKS_PER_TURN)) {
+        for id in checks.to_recheck.split_off(checks.to_recheck.len().saturating_sub(CHECKS_PER_TURN)) {
             let Some(connection) = self.table.get_mut(id) else { continue };
             let Some(Err(why)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
             if let Some(suppressed) = self.handshake_log.record(now) {

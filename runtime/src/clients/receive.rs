@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 
 /// Maximum bytes read from all clients in one loop iteration. The last read or io_uring batch may overshoot it.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
-/// Maximum number of deadlines handled in one loop iteration. Connections that were opened together, and there may be
-/// many, also time out together.
+/// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
+/// together, and then they also time out together.
 const DEADLINES_PER_TURN: usize = 64;
 /// Maximum number of TLS handshake steps per loop iteration. Each creates or verifies a signature. After a restart all
 /// clients connect at once, and without a limit the member would miss heartbeats.
@@ -93,7 +93,7 @@ impl Clients {
             self.io_batch
                 .receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.batch_read_socket()));
             for index in 0..batch_size {
-                let id = self.readable.pop_front().expect("only the end of the queue is removed");
+                let id = self.readable.pop_front().expect("the queue still holds the rest of this batch");
                 if let Some(connection) = self.table.get(id).filter(|connection| connection.pipe.is_handshaking()) {
                     self.handshakes.push_back(tenant_of(connection.address), HANDSHAKE_COST_BYTES, id);
                     continue;

@@ -257,10 +257,11 @@ impl Table {
     /// Picks the least recently active connection of the IP address that has the most connections, so that one host
     /// cannot lock out all others.
     fn pick_from_flood(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
-        let own = self.by_address.of(tenant_of(address));
-        let (flood, _) = self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (own + 1))?;
-        let of_flood = self.iter().filter(|(_, it)| !it.is_surplus && tenant_of(it.address) == flood);
-        let replaceable = of_flood.filter(|(_, it)| !new.is_handshaking() || !it.is_identified());
+        let newcomer_count = self.by_address.of(tenant_of(address));
+        let (busiest_host, _) =
+            self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (newcomer_count + 1))?;
+        let of_busiest_host = self.iter().filter(|(_, it)| !it.is_surplus && tenant_of(it.address) == busiest_host);
+        let replaceable = of_busiest_host.filter(|(_, it)| !new.is_handshaking() || !it.is_identified());
         let (id, _) = replaceable.min_by_key(|(_, connection)| connection.active_at)?;
         self.evictions.inc();
         Some((id, "its address had the most connections when the connection limit was reached"))
@@ -456,7 +457,8 @@ impl Table {
         while excess > 0
             && let Some((is_monitoring, bytes, id)) = holders.pop()
         {
-            // Shed up to half at a time, because another connection may then be the largest.
+            // Free at most half of the connection's memory at a time, because another connection may then be the
+            // largest.
             let half = bytes.div_ceil(2);
             let freed = if is_monitoring { None } else { gateway.shed(id, excess.min(half), half) };
             excess = excess.saturating_sub(freed.unwrap_or(bytes));

@@ -133,9 +133,9 @@ impl Workers {
                 Mailbox { orders, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
             let (mailbox, own_waker) = (Mutex::new(mailbox), Waker::new(poll.registry(), Source::Waker.token())?);
             let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: own_waker });
-            let ends = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
+            let captured = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
             let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
-                let (link, status, event_loop, new_clients) = ends;
+                let (link, status, event_loop, new_clients) = captured;
                 let (clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
                 let tag = (number as u64) << WORKER_SHIFT;
                 Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
@@ -232,15 +232,16 @@ impl Workers {
     fn post_orders(&mut self) {
         for handle in self.handles.iter_mut().filter(|handle| !handle.orders.is_empty()) {
             let mut mailbox = lock(&handle.link.mailbox);
-            let (is_awake, is_waiting) = (!mailbox.orders.is_empty(), mailbox.input_bytes >= MAILBOX_BYTES_MAX);
+            let (was_already_woken, waits_for_room) =
+                (!mailbox.orders.is_empty(), mailbox.input_bytes >= MAILBOX_BYTES_MAX);
             mailbox.orders.append(&mut handle.orders);
             mailbox.response_bytes += mem::take(&mut handle.response_bytes);
             mailbox.usage.connections.used = mailbox.usage.connections.used.max(handle.connections);
             drop(mailbox);
-            if is_waiting {
+            if waits_for_room {
                 handle.link.changed.notify_all();
             }
-            if !is_awake {
+            if !was_already_woken {
                 wake(&handle.link.waker);
             }
         }
@@ -290,7 +291,7 @@ impl Worker {
             let (orders, response_bytes, may_read) = self.take_orders();
             let now = self.clock.now();
             let is_stopping = orders.last().is_some_and(|order| matches!(order, Order::Stop));
-            let diagnostics = self.obey(now, orders);
+            let diagnostics = self.execute_orders(now, orders);
             if may_read {
                 self.clients.receive(now, self.poll.registry(), &mut self.inputs);
             }
@@ -324,7 +325,7 @@ impl Worker {
         (mem::take(&mut mailbox.orders), mailbox.response_bytes, mailbox.input_bytes < MAILBOX_BYTES_MAX)
     }
 
-    fn obey(&mut self, now: Time, orders: Vec<Order>) -> Option<Box<Diagnostics>> {
+    fn execute_orders(&mut self, now: Time, orders: Vec<Order>) -> Option<Box<Diagnostics>> {
         let mut diagnostics = None;
         for order in orders {
             match order {
@@ -346,9 +347,10 @@ impl Worker {
 
     /// Passes the inputs of this iteration to the event loop. `response_bytes` bytes of responses have been handled.
     fn post_inputs(&mut self, response_bytes: usize) {
-        let asks = self.clients.needs_diagnostics() && !mem::replace(&mut self.awaits_diagnostics, true);
+        let asks_for_diagnostics =
+            self.clients.needs_diagnostics() && !mem::replace(&mut self.awaits_diagnostics, true);
         let mut mailbox = lock(&self.link.mailbox);
-        let needs_wake = asks || mailbox.inputs.is_empty() && !self.inputs.is_empty();
+        let needs_wake = asks_for_diagnostics || mailbox.inputs.is_empty() && !self.inputs.is_empty();
         for mut input in self.inputs.drain(..) {
             let (connection, payload_bytes) = match &mut input {
                 Input::Client { connection, request } => match &request.body {
@@ -367,7 +369,7 @@ impl Worker {
         let adoptions = mailbox.orders.iter().filter(|order| matches!(order, Order::Adopt(_))).count();
         mailbox.usage = self.clients.usage();
         mailbox.usage.connections.used += adoptions as u64;
-        mailbox.needs_diagnostics |= asks;
+        mailbox.needs_diagnostics |= asks_for_diagnostics;
         let was_full = mailbox.response_bytes >= MAILBOX_BYTES_MAX;
         mailbox.response_bytes -= response_bytes;
         drop(mailbox);

@@ -279,8 +279,8 @@ fn quota_exceeded(report: &Report) -> Option<String> {
 }
 
 fn quota_nearly_full(report: &Report) -> Option<String> {
-    let is_near = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
-    describe_first_matching(&[(report.usage.state, "bytes")], is_near)
+    let is_near_quota = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
+    describe_first_matching(&[(report.usage.state, "bytes")], is_near_quota)
         .map(|amount| format!("the store is nearly full: it holds {amount}"))
 }
 

@@ -73,8 +73,8 @@ impl Owner {
             // Without a lock file there is nothing to change: the command refused the directory and wrote nothing.
             return Ok(());
         }
-        let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];
-        for name in names.iter().filter(|name| known.contains(&name.as_str())) {
+        let member_entries = [LOCK, IDENTITY, GENESIS, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];
+        for name in names.iter().filter(|name| member_entries.contains(&name.as_str())) {
             if [LOG, SNAPSHOTS].contains(&name.as_str()) {
                 let (subdirectory, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;
                 let mut files = files.iter().filter(|file| parse_file_name(name, file).is_some());
@@ -82,7 +82,7 @@ impl Owner {
             }
             change(&top, name)?;
         }
-        let is_ours = |name: &String| known.contains(&name.as_str()) || [".", ".."].contains(&name.as_str());
+        let is_ours = |name: &String| member_entries.contains(&name.as_str()) || [".", ".."].contains(&name.as_str());
         if names.iter().all(is_ours) {
             fchown(&top, user, group)?;
         }

@@ -125,10 +125,10 @@ fn formatting_continues_after_an_interruption_at_any_step() {
         let path = root.join("a/b/n0");
         [formatting::directories(&path), formatting::identity(&path, identity()).to_vec()].concat()
     };
-    for done in 0..=steps(Path::new("/")).len() {
+    for steps_done in 0..=steps(Path::new("/")).len() {
         let root = tempfile::tempdir().unwrap();
-        steps(root.path())[..done].iter().for_each(|step| step.perform().unwrap());
-        init_and_open(&root.path().join("a/b/n0"), &format!("{done} steps"));
+        steps(root.path())[..steps_done].iter().for_each(|step| step.perform().unwrap());
+        init_and_open(&root.path().join("a/b/n0"), &format!("{steps_done} steps"));
     }
 }
 
@@ -166,8 +166,8 @@ fn the_parent_of_every_created_directory_is_synced() {
             .filter_map(|step| if let Step::Sync(path) = step { Some(path.as_path()) } else { None })
             .collect();
         for (index, step) in steps.iter().enumerate() {
-            let Step::CreateDirectory(made, _) = step else { continue };
-            let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            let Step::CreateDirectory(directory, _) = step else { continue };
+            let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             assert!(synced.contains(parent), "{path}: {steps:?}");
             assert!(steps[index..].contains(&Step::Sync(parent.to_owned())), "{path}: {steps:?}");
         }

@@ -31,7 +31,8 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 /// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 /// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing doubles
-/// the bytes written for the log. In return it saves only one metadata update per sync, which has about this size.
+/// the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an update writes
+/// about this many bytes.
 ///
 /// The id table is zeroed even then. Otherwise the file has two unwritten ranges, its extents no longer fit into an
 /// inode of ext4, and each sync writes one more block.

@@ -148,7 +148,7 @@ impl Disk {
         self.pending_operations.set(self.outstanding.len() as u64);
         let worker = self.worker(kind);
         worker.busy_since.get_or_insert(now);
-        let jobs = worker.jobs.as_ref().expect("workers end when the disk is dropped");
+        let jobs = worker.jobs.as_ref().expect("a job queue is closed only when `Disk` is dropped");
         jobs.send((op, action)).expect("a worker runs until its job queue is closed");
         if kind == WorkerKind::Journal {
             // The kernel may have scheduled the worker on this processor, although others are idle. Yielding lets the

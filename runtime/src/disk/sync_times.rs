@@ -54,14 +54,14 @@ impl SyncTimes {
     /// few. The result is rounded up to the bound of its bucket, but never above the longest duration. Zero without any
     /// group commit.
     pub fn p99(&self) -> Span {
-        let recent = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
-        let count: u64 = (0..self.counts.len()).map(recent).sum();
+        let recent_count = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
+        let count: u64 = (0..self.counts.len()).map(recent_count).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
-        let outliers = (count / 100).max(u64::from(count > 2));
+        let outliers_max = (count / 100).max(u64::from(count > 2));
         let mut slower_count = count;
         let bound = BOUNDS_US.iter().enumerate().find(|(bucket, _)| {
-            slower_count -= recent(*bucket);
-            slower_count <= outliers
+            slower_count -= recent_count(*bucket);
+            slower_count <= outliers_max
         });
         Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }

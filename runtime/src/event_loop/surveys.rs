@@ -67,8 +67,9 @@ impl<S: Service> EventLoop<S> {
         let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);
         let (request, first_new) = (ClientRequest::new(tag, Admin::Survey(topic)).by(caller), out.len());
         self.node.step(now, Input::Client { connection, request }, out);
-        let admits = |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::Survey { .. }, .. });
-        if out.extract_if(first_new.., admits).count() > 0 && !self.surveys.push(survey) {
+        let is_admission =
+            |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::Survey { .. }, .. });
+        if out.extract_if(first_new.., is_admission).count() > 0 && !self.surveys.push(survey) {
             let response = ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED };
             out.push(Output::Reply { connection, response });
         }

@@ -45,12 +45,12 @@ fn member(overview: &Overview, node: NodeId) -> Value {
         Err(Silence::Timeout | Silence::StaleRights) => return silent("no answer"),
         Err(Silence::OtherVersion) => return silent("other version"),
     };
-    let committed = overview.members.values().flatten().map(|other| other.report.status.commit_index.0).max();
+    let highest_commit = overview.members.values().flatten().map(|other| other.report.status.commit_index.0).max();
     json!({
         "name": name,
         "address": address,
         "role": status.role.name(),
-        "lag": committed.unwrap_or(0).saturating_sub(status.applied.0),
+        "lag": highest_commit.unwrap_or(0).saturating_sub(status.applied.0),
         "links": Value::from_iter(status.reachable.iter().filter(|other| **other != node).map(NodeId::to_string)),
         "version": host.version,
         "uptime_ms": host.uptime.0 / 1_000_000,

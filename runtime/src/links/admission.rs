@@ -3,8 +3,9 @@
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
 //! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
-//! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. A removed member
-//!   keeps its links for two reasons: the new members may need its log, and it stops only if it learns of its removal.
+//! - A host that the id had before a change, until the change is complete and [`GRACE_PERIOD`] has passed. A removed
+//!   member keeps its links for two reasons: the new members may need its log, and it stops only if it learns of its
+//!   removal.
 //! - The host in this member's configuration file, but only in two cases: this member is a learner that is catching up,
 //!   or it started during a membership change that is not complete yet. In these cases the file may be its only source
 //!   for the other members' hosts. Afterwards the file is ignored, because it may still list a removed member.
@@ -15,7 +16,7 @@ use iosdb_net::names::host_of;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Grace period during which a member may still connect after its removal is complete.
-const FAREWELL: Span = Span::secs(3);
+const GRACE_PERIOD: Span = Span::secs(3);
 
 pub(super) struct Admission {
     /// The addresses in this member's configuration file.
@@ -25,7 +26,7 @@ pub(super) struct Admission {
     /// The addresses that recent membership changes have removed.
     former: BTreeSet<(NodeId, String)>,
     /// When `former` is cleared. `None` until the change is complete.
-    farewell_ends: Option<Time>,
+    grace_ends_at: Option<Time>,
     is_changing: bool,
     /// Whether this member, since its start, has been caught up at a time when no membership change was in progress.
     /// From then on it sees every change, so `former` gets every removed address.
@@ -41,7 +42,7 @@ impl Admission {
             in_file,
             members,
             former,
-            farewell_ends: None,
+            grace_ends_at: None,
             is_changing: false,
             has_settled: false,
             is_catching_up: false,
@@ -55,7 +56,7 @@ impl Admission {
         let old = std::mem::replace(&mut self.members, new);
         for removed in old.into_iter().filter(|(id, address)| self.members.get(id) != Some(address)) {
             self.former.insert(removed);
-            self.farewell_ends = None;
+            self.grace_ends_at = None;
         }
     }
 
@@ -63,7 +64,7 @@ impl Admission {
     pub(super) fn set_changing(&mut self, now: Time, is_changing: bool) {
         self.is_changing = is_changing;
         self.has_settled |= !is_changing && !self.is_catching_up;
-        if !is_changing && *self.farewell_ends.get_or_insert(now + FAREWELL) <= now {
+        if !is_changing && *self.grace_ends_at.get_or_insert(now + GRACE_PERIOD) <= now {
             self.former.clear();
         }
     }
@@ -136,12 +137,12 @@ mod tests {
 
     #[test]
     fn former_host_is_refused_after_the_grace_period() {
-        for after in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
-            let (mut admission, complete) = (voter(), Time(1) + Span::secs(999));
+        for new_members in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
+            let (mut admission, completed_at) = (voter(), Time(1) + Span::secs(999));
             admission.set_changing(Time(1), false);
-            admission.set_members(&after);
+            admission.set_members(&new_members);
             for (now, is_changing, expected) in
-                [(Time(2), true, true), (complete, false, true), (complete + FAREWELL, false, false)]
+                [(Time(2), true, true), (completed_at, false, true), (completed_at + GRACE_PERIOD, false, false)]
             {
                 admission.set_changing(now, is_changing);
                 assert_eq!(admits(&admission, 1, "b"), expected);

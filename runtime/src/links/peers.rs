@@ -174,9 +174,9 @@ impl Peers {
         peers
     }
 
-    /// Sets the members to dial, at the given addresses and at those of the configuration file. `votes` is false if
-    /// this member is a learner. A learner's list of members may be outdated, so a learner also dials all other members
-    /// in the file. Established links stay up.
+    /// Sets the members to dial. Each is dialed at its address in `members`, and at its address in the configuration
+    /// file. `votes` is false if this member is a learner. A learner's list of members may be outdated, so a learner
+    /// also dials all other members in the file. Established links stay up.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
         self.admission.set_members(members);
         self.set_dials(now, members, votes);
@@ -198,15 +198,19 @@ impl Peers {
             // the working link to that member.
             let configured =
                 self.configured_addresses.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
-            let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
+            let address_texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
             if votes {
-                self.reachability.add(now, peer, texts.first().filter(|_| peer < self.me).map(|text| (*text).clone()));
+                self.reachability.add(
+                    now,
+                    peer,
+                    address_texts.first().filter(|_| peer < self.me).map(|text| (*text).clone()),
+                );
             }
             let is_up = self.links.contains_key(&peer);
             if is_up {
                 self.reachability.record_hello(now, peer);
             }
-            let addresses: Vec<Address> = texts.into_iter().map(|text| Address::from(text.as_str())).collect();
+            let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
                 let first_dial_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
                 let (last_address, next_at) =

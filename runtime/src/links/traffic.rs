@@ -73,8 +73,8 @@ impl Traffic {
     /// Records a round-trip sample. If a later heartbeat is acknowledged first, the timed one is discarded as lost.
     pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
         let peer = self.of(from);
-        let is_covered = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;
-        if let Some((_, timed_round, sent_at)) = peer.timed_heartbeat.take_if(is_covered)
+        let is_acked_or_lost = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;
+        if let Some((_, timed_round, sent_at)) = peer.timed_heartbeat.take_if(is_acked_or_lost)
             && timed_round == round
         {
             peer.round_trips.observe(seconds(now.since(sent_at)));

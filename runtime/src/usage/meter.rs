@@ -102,9 +102,10 @@ impl Meter {
     pub(crate) fn advance(&mut self, now: Time) {
         self.now = now;
         if now >= self.window_end {
-            let (ended, skipped) = (mem::take(&mut self.windows[0]), now.since(self.window_end).0 / WINDOW.0);
-            self.windows[1] = if skipped == 0 { ended } else { Window::default() };
-            self.window_end = self.window_end + WINDOW.times(skipped + 1);
+            let (ended_window, skipped_windows) =
+                (mem::take(&mut self.windows[0]), now.since(self.window_end).0 / WINDOW.0);
+            self.windows[1] = if skipped_windows == 0 { ended_window } else { Window::default() };
+            self.window_end = self.window_end + WINDOW.times(skipped_windows + 1);
             self.followed.retain(|request| now.since(request.arrived_at) < FOLLOW_TIMEOUT);
         }
     }
@@ -125,9 +126,10 @@ impl Meter {
         let (_, counts) = clients.add(client, 1, || (Sample::of(request).into(), Counts::default()));
         counts.add_requests(1, is_write, bytes);
         *requests += 1;
-        let is_sampled = counts.requests > if *requests > BUSY_REQUESTS { BUSY_UNSAMPLED_MAX } else { UNSAMPLED_MAX };
-        if !is_sampled || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
-            let (id, weight) = (self.id_of(connection, request.key()), if is_sampled { SAMPLE_WEIGHT } else { 1 });
+        let uses_sampling =
+            counts.requests > if *requests > BUSY_REQUESTS { BUSY_UNSAMPLED_MAX } else { UNSAMPLED_MAX };
+        if !uses_sampling || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
+            let (id, weight) = (self.id_of(connection, request.key()), if uses_sampling { SAMPLE_WEIGHT } else { 1 });
             let followed = Followed { id, client, sample: Sample::of(request).into(), weight, arrived_at: self.now };
             self.follow(followed, is_write, bytes);
         }
@@ -151,7 +153,8 @@ impl Meter {
         }
     }
 
-    /// `watcher` returns the caller of the connection's watch with a given tag.
+    /// Counts a response. For the tag of a watch on this connection, `watcher` returns the caller who opened that
+    /// watch.
     #[inline]
     pub(crate) fn count_response<'c>(
         &mut self,

@@ -72,7 +72,7 @@ fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
 }
 
 #[test]
-fn a_range_is_blamed_for_a_slow_step() {
+fn a_range_request_counts_as_the_heaviest_request() {
     let meter = &mut Meter::new(at(0), 1);
     for operation in [Operation::get(b"a"), Operation::count(Keys::From(b"b\n")), Operation::get(b"c")] {
         serve(meter, ("ada", 1), operation, None);

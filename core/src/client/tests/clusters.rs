@@ -24,8 +24,8 @@ use Endpoint::{Down, Member, NotBootstrapped, Silent};
 
 /// Runs a client for up to half a minute. Returns the id of the cluster to which its read is sent, or the reason why
 /// the read was not sent.
-fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
-    let addresses: Vec<String> = given.iter().map(|(address, _)| address.to_string()).collect();
+fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
+    let addresses: Vec<String> = endpoints.iter().map(|(address, _)| address.to_string()).collect();
     let mut harness = Harness::without_cluster(addresses, options());
     harness.submit(1, Access::Read, Span::secs(30));
     let mut seen_bytes = 0;
@@ -35,7 +35,7 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
         for line in new_output.lines() {
             let connect_to = line.strip_prefix("  connect e").map(|endpoint| endpoint.parse::<usize>().unwrap());
             if let Some(endpoint) = connect_to {
-                match given[endpoint].1 {
+                match endpoints[endpoint].1 {
                     Down => _ = harness.down(endpoint),
                     Silent => _ = harness.connect(endpoint),
                     NotBootstrapped => _ = harness.connect(endpoint).answer_members(endpoint, 0, None, vec![]),
@@ -50,7 +50,7 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
             }
         }
         if let Some((endpoint, request)) = harness.sent.iter().find(|(_, request)| !is_members_request(request)) {
-            let Member(_, cluster, _) = given[endpoint.0].1 else { panic!("{request:?} is sent to nobody") };
+            let Member(_, cluster, _) = endpoints[endpoint.0].1 else { panic!("{request:?} is sent to nobody") };
             return Ok(cluster.id.0);
         }
         if harness.script.len() == seen_bytes {
@@ -60,12 +60,12 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
 }
 
 /// Whichever endpoint is asked first, the client must choose `cluster`, or no cluster if that is `None`.
-fn assert_chooses(given: &[(&str, Endpoint)], cluster: Option<ClusterInfo>) {
-    let mut given = given.to_vec();
-    for _ in 0..given.len() {
-        given.rotate_left(1);
-        let chosen = chosen_cluster(&given);
-        assert_eq!(chosen.as_ref().ok(), cluster.map(|cluster| cluster.id.0).as_ref(), "{given:?}: {chosen:?}");
+fn assert_chooses(endpoints: &[(&str, Endpoint)], cluster: Option<ClusterInfo>) {
+    let mut endpoints = endpoints.to_vec();
+    for _ in 0..endpoints.len() {
+        endpoints.rotate_left(1);
+        let chosen = chosen_cluster(&endpoints);
+        assert_eq!(chosen.as_ref().ok(), cluster.map(|cluster| cluster.id.0).as_ref(), "{endpoints:?}: {chosen:?}");
     }
 }
 

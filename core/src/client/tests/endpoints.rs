@@ -259,7 +259,7 @@ fn an_unknown_address_of_the_leader_is_asked_for_again() {
     harness.submit(1, Access::Read, Span::secs(3600)).up(0);
     assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
     harness.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
-    assert_eq!(harness.members_request_count(0), 2, "the answer may still be in transit");
+    assert_eq!(harness.members_request_count(0), 2, "not asked again while the answer may be in transit");
     let mut refusals = 0;
     while harness.members_request_count(0) == 2 && refusals < 99 {
         harness.wake().refuse_read(0, 1, leader_is(1));
@@ -337,8 +337,8 @@ fn hanging_connection_attempts_time_out_and_back_off() {
     for _ in 0..200 {
         harness.wake();
     }
-    let given_up = harness.script.matches("  disconnect").count();
-    assert_eq!((harness.script.matches("  connect").count(), given_up), (101, 100));
+    let disconnects = harness.script.matches("  disconnect").count();
+    assert_eq!((harness.script.matches("  connect").count(), disconnects), (101, 100));
     assert!(harness.now > Time::ZERO + Span::secs(100) + Span::millis(250 * 90), "too fast: {}", harness.now);
 }
 

@@ -141,7 +141,9 @@ impl Harness {
             let greeting = self.script.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
             self.script += &match greeting.split_once(&identified) {
-                Some((usual, rest)) if usual.lines().count() == 3 => format!("> e{endpoint} is up as n{node}\n{rest}"),
+                Some((usual_lines, rest)) if usual_lines.lines().count() == 3 => {
+                    format!("> e{endpoint} is up as n{node}\n{rest}")
+                }
                 _ => greeting,
             };
         }

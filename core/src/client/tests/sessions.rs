@@ -52,7 +52,7 @@ fn sixty_four_in_flight_complete_in_any_order() {
         harness.write(operation);
     }
     let sent = harness.script.matches("<- write").count();
-    assert_eq!(sent, 63, "o0 is in flight too, so the last has to wait");
+    assert_eq!(sent, 63, "o0 is in flight too, so o64 has to wait");
     for sequence in (0..65).map(|step| step * 27 % 65 + 1).filter(|sequence| *sequence <= 64) {
         harness.written(0, 1, sequence);
     }

@@ -110,7 +110,7 @@ fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularit
                     let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?}");
-                    assert!(!found.loss, "its slot identifies {header:?}");
+                    assert!(!found.loss, "no loss: the intact slot identifies {header:?}");
                     identified += usize::from(found != clean);
 
                     corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT_BYTES]);

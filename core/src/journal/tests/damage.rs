@@ -89,7 +89,7 @@ pub(super) fn check_recovered(
         ensure(entry.unknown.is_none_or(digest_was_written), "every recovered digest belongs to a written batch")?;
     }
     for original in &clean.entries {
-        let (view, batch) = original.accepted.clone().expect("undamaged");
+        let (view, batch) = original.accepted.clone().expect("an undamaged entry has its batch");
         let Some(entry) = damaged.entries.iter().find(|entry| entry.index == original.index) else {
             ensure(damaged.loss, "an entry is not lost silently")?;
             continue;

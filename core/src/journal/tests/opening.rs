@@ -42,17 +42,18 @@ fn slots_of(action: &DiskAction) -> &[(u64, Bytes)] {
 #[test]
 fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
     let (before, writes, options) = identity_update();
-    let mut opened = 0;
+    let mut open_count = 0;
     for writes_done in 0..=2 {
         let mut base = before.clone();
         writes[..writes_done].iter().for_each(|action| base.perform(action));
-        let under_way: &[(u64, Bytes)] = writes.get(writes_done).map_or(&[], slots_of);
-        // How many bytes of each slot under way have reached the disk. So the slot is old, torn, or new.
-        let tears = [0, 5, 14, 40, 70, BLOCK_BYTES];
-        for combination in 0..tears.len().pow(under_way.len() as u32) {
+        let pending_slots: &[(u64, Bytes)] = writes.get(writes_done).map_or(&[], slots_of);
+        // How many bytes of a slot that is being written have reached the disk. Depending on this length, the slot is
+        // old, torn, or new.
+        let torn_lengths = [0, 5, 14, 40, 70, BLOCK_BYTES];
+        for combination in 0..torn_lengths.len().pow(pending_slots.len() as u32) {
             let mut torn = base.clone();
-            for (position, (offset, bytes)) in under_way.iter().enumerate() {
-                let tear = tears[combination / tears.len().pow(position as u32) % tears.len()];
+            for (position, (offset, bytes)) in pending_slots.iter().enumerate() {
+                let tear = torn_lengths[combination / torn_lengths.len().pow(position as u32) % torn_lengths.len()];
                 torn.write(FileId::Identity, *offset, &bytes[..tear]);
             }
             // The value `SLOTS` stands for no corrupt slot.
@@ -67,11 +68,11 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
                     promised == view(5) || writes_done < 2 && promised == view(2),
                     "{promised} after {writes_done} writes"
                 );
-                opened += 1;
+                open_count += 1;
             }
         }
     }
-    assert_eq!(opened, (2 * 216 + 1) * 7);
+    assert_eq!(open_count, (2 * 216 + 1) * 7);
 }
 
 #[test]
@@ -83,10 +84,12 @@ fn identity_needs_two_matching_slots() {
         for slot in (0..SLOTS).filter(|slot| damage_mask >> slot & 1 == 1) {
             damaged.write(FileId::Identity, (slot * BLOCK_BYTES) as u64, &[0; BLOCK_BYTES]);
         }
-        let left = SLOTS - damage_mask.count_ones() as usize;
+        let intact = SLOTS - damage_mask.count_ones() as usize;
         match open(&mut damaged, &options) {
-            Ok((_, recovered)) => assert!(left >= 2 && recovered.identity.promised == view(5)),
-            Err(error) => assert_eq!((error, left < 2), (JournalError::IdentityUnreadable { readable: left }, true)),
+            Ok((_, recovered)) => assert!(intact >= 2 && recovered.identity.promised == view(5)),
+            Err(error) => {
+                assert_eq!((error, intact < 2), (JournalError::IdentityUnreadable { readable: intact }, true))
+            }
         }
     }
 }
@@ -196,7 +199,7 @@ fn only_a_blank_or_truncated_identity_is_unfinished() {
     assert!(!is_unfinished(b"another file"));
     let mut damaged = image;
     damaged[BLOCK_BYTES..].fill(0);
-    assert!(!is_unfinished(&damaged), "the file has its full length");
+    assert!(!is_unfinished(&damaged), "a file of full length is damaged, not unfinished");
 }
 
 #[test]

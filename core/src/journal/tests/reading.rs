@@ -61,8 +61,8 @@ fn only_unreadable_sectors_and_missing_bytes_fail_a_read() {
 
 #[test]
 fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
-    struct Counting(Disk, usize);
-    impl ReadDisk for Counting {
+    struct ByteCountingDisk(Disk, usize);
+    impl ReadDisk for ByteCountingDisk {
         fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
             self.0.files()
         }
@@ -76,7 +76,7 @@ fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..=5).map(|index| accepted(1, index)));
     harness.disk.write(FileId::Segment(1), data_offset(4), b"rot");
-    let mut disk = Counting(harness.disk, 0);
+    let mut disk = ByteCountingDisk(harness.disk, 0);
     let (_, recovered) = Journal::open(NODE, configuration().genesis_hash(), options, &mut disk).unwrap();
     assert!(recovered.entries[0].unknown.is_some() && disk.1 < 100 << 10, "{} bytes were read", disk.1);
 }

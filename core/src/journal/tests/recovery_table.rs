@@ -117,7 +117,7 @@ fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     let middle_offset = data_offset(RECORDS) + 2 * record_bytes();
     disk.write(FileId::Segment(1), middle_offset, &vec![0; record_bytes() as usize]);
     let recovered = Harness::open_until_ready(disk, &options).recovered;
-    assert_eq!(recovered.commit_index, Index(0), "this commit index covers a lost record");
+    assert_eq!(recovered.commit_index, Index(0), "the commit index record after the torn one is dropped");
     assert_eq!(recovered.entries.len(), 2);
     assert!(recovered.entries.iter().all(|entry| !entry.committed && entry.unknown.is_none()));
     assert!(!recovered.loss);

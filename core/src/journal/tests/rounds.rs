@@ -27,7 +27,7 @@ fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
     assert!(harness.step() && harness.pending.is_empty(), "a completion does not start the next round");
     assert!(harness.journal.wants_flush());
     harness.flush();
-    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)], "two records in one piece");
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)], "both waiting records are written as one piece");
 }
 
 #[test]
@@ -44,14 +44,18 @@ fn waiting_slots_are_written_with_a_group_commit() {
         slot_counts.push(facts(*file, writes).iter().filter(|fact| matches!(fact, Fact::Slot { .. })).count());
         harness.settle();
     }
-    assert_eq!(slot_counts, [0, 0, 0, 0, 4, 0, 0, 0, 4], "slots lag their first record by one seal interval");
+    assert_eq!(slot_counts, [0, 0, 0, 0, 4, 0, 0, 0, 4], "slots are written once the oldest has waited the seal delay");
     for index in 10..=150 {
         harness.append(accepted(1, index));
     }
     harness.settle();
     harness.append(accepted(1, 151));
     harness.flush();
-    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 2)], "this many slots are written without delay");
+    assert_eq!(
+        pending_writes(&harness),
+        [(FileId::Segment(1), 2)],
+        "many waiting slots are written without the seal delay"
+    );
 }
 
 #[test]
@@ -87,7 +91,11 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     harness.now = harness.now + Span::secs(1);
     harness.append(commit_index(3));
     harness.settle();
-    assert_eq!(harness.journal.deadline(), Some(harness.now + options.seal_idle), "the idle time starts again");
+    assert_eq!(
+        harness.journal.deadline(),
+        Some(harness.now + options.seal_idle),
+        "a new record restarts the idle timer"
+    );
 }
 
 #[test]

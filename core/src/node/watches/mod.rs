@@ -205,8 +205,8 @@ impl Watches {
             return None;
         }
         let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
-        let lost = self.not_following_since.map(|since| since + election_timeout);
-        Time::earlier(progress, lost)
+        let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
+        Time::earlier(progress, not_following_deadline)
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
@@ -269,8 +269,9 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        let last_byte = watch.memory_bytes() - 1;
-        if !has_room(self.bytes.of(tenant) + last_byte, self.bytes.total() + last_byte, self.bytes_max) {
+        // `has_room` asks whether one more byte fits, so all other bytes of the watch count as used already.
+        let other_bytes = watch.memory_bytes() - 1;
+        if !has_room(self.bytes.of(tenant) + other_bytes, self.bytes.total() + other_bytes, self.bytes_max) {
             return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {
@@ -397,6 +398,7 @@ impl Watches {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
             if !watch.is_behind {
                 // A watch that starts at a later revision may be affected by a later change that was not looked up.
+                // The search reports only the first change of each watch, so even such a watch must fall behind.
                 (watch.next, watch.is_behind) = (watch.next.max(revision), true);
                 self.enqueue(id);
             }
@@ -459,13 +461,13 @@ impl Watches {
             watch.is_parked = true;
             self.scan.insert(watch.next, id);
         }
-        let (reads, tenant) = (watch.can_read(), watch.tenant);
+        let (reads_history, tenant) = (watch.can_read(), watch.tenant);
         let mut work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out)
         {
             Ok(sent_bytes) => sent_bytes,
             Err(refusal) => return self.refuse(id, refusal, out),
         };
-        if reads && watch.is_behind {
+        if reads_history && watch.is_behind {
             work += LONG_SCAN_COST_BYTES;
             step.has_scanned_in_vain |= watch.may_scan_in_vain;
         }
@@ -500,8 +502,8 @@ impl Watches {
         if is_following_log || self.watches.is_empty() {
             self.not_following_since = None;
         } else if now.since(*self.not_following_since.get_or_insert(now)) >= election_timeout {
-            let leaving = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
-            let ids: Vec<WatchId> = leaving.map(|(id, _)| *id).collect();
+            let watches_to_end = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
+            let ids: Vec<WatchId> = watches_to_end.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
             self.not_following_since = None;
         }
@@ -517,9 +519,10 @@ impl Watches {
     /// number of these notifications grows only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
         let middle = Revision(service.oldest().0.midpoint(self.seen.0));
-        let is_late = |watch: &Watch| !watch.is_behind && watch.reported < middle;
-        let late: Vec<WatchId> = self.watches.iter().filter(|(_, watch)| is_late(watch)).map(|(id, _)| *id).collect();
-        for id in late {
+        let needs_progress = |watch: &Watch| !watch.is_behind && watch.reported < middle;
+        let ids: Vec<WatchId> =
+            self.watches.iter().filter(|(_, watch)| needs_progress(watch)).map(|(id, _)| *id).collect();
+        for id in ids {
             self.watches.get_mut(&id).expect("the id was taken from `watches`").is_response_due = true;
             self.enqueue(id);
         }
@@ -542,14 +545,14 @@ impl Watch {
         if self.can_read() {
             let room = bytes_max.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
-            let same = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
+            let is_same_read = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
             let next;
-            if let Some(cached) = cached.as_mut().filter(same).filter(|cached| cached.events.len() <= room) {
+            if let Some(cached) = cached.as_mut().filter(is_same_read).filter(|cached| cached.events.len() <= room) {
                 (next, events) = (cached.next, cached.events.clone());
             } else {
-                let mut read = Vec::new();
-                next = service.events(&self.request, from, room, &mut read);
-                events = Bytes::from(read);
+                let mut buffer = Vec::new();
+                next = service.events(&self.request, from, room, &mut buffer);
+                events = Bytes::from(buffer);
                 *cached = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }
             (self.next, self.offset) = (next.revision, next.offset);

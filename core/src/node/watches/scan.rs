@@ -62,8 +62,8 @@ impl Watches {
             })
         };
         *position = end;
-        let passed: Vec<_> = parked.extract_if((from, FIRST_ID)..(end, FIRST_ID), |_| true).collect();
-        for (next, id) in passed {
+        let scanned_watches: Vec<_> = parked.extract_if((from, FIRST_ID)..(end, FIRST_ID), |_| true).collect();
+        for (next, id) in scanned_watches {
             let watch = self.watches.get_mut(&id).expect("only existing watches are parked");
             // Do not advance a watch whose changes are already freed. It is refused when it is next served.
             let first_change = if is_freed { Some(next) } else { first_changes.get(&id).copied() };

@@ -397,7 +397,7 @@ fn compaction_triggers_progress_notification() {
         world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
         out.len()
     };
-    assert_eq!(count_responses(&mut world, 10), 1, "the watch is open");
+    assert_eq!(count_responses(&mut world, 10), 1, "a new watch gets its first response");
     (0..5).for_each(|_| world.write());
     assert_eq!(count_responses(&mut world, 20), 0, "the reported revision is still in the newer half of the history");
     world.service.oldest = world.service.revision;

@@ -158,7 +158,7 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
 }
 
 #[test]
-fn admission_by_delay_outlasts_the_congestion() {
+fn admission_by_delay_continues_for_a_while_after_congestion_ends() {
     for (millis, is_refused) in [(2299, true), (2300, false)] {
         let mut test = Fixture::new([write(1, KIB)]);
         assert!(test.admit(300, until(301, write(2, KIB))).is_some());

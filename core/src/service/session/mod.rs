@@ -257,7 +257,7 @@ impl<S: Service> Machine<S> {
             caller: CallerRef::default(),
         });
         let mut replies = BatchReplies::new(batch.len());
-        let first = answers.len();
+        let first_answer = answers.len();
         let mut upcoming = batch.commands();
         for (position, (caller, command)) in (0..).zip(batch.commands_with_callers()) {
             if (position as usize).is_multiple_of(PREFETCH_MAX) && batch.len() > 1 {
@@ -292,7 +292,7 @@ impl<S: Service> Machine<S> {
             };
             answers.push(answer);
         }
-        replies.distribute(&mut answers[first..]);
+        replies.distribute(&mut answers[first_answer..]);
     }
 
     /// Returns the caller's owner id. Refuses a command whose session belongs to someone else.
@@ -313,8 +313,9 @@ impl<S: Service> Machine<S> {
     }
 
     fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
-        let own = owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
-        if own + self.sessions.len() >= self.limits.sessions {
+        let user_sessions =
+            owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
+        if user_sessions + self.sessions.len() >= self.limits.sessions {
             Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }
@@ -528,11 +529,11 @@ impl<S: Service> Machine<S> {
     /// All sessions are ended.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
-        let sessions = match self.origin {
+        let highest_session_index = match self.origin {
             Origin::Waiting { highest } => highest,
             origin => origin.session_index(self.applied).0,
         };
-        let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(sessions) };
+        let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
         let (applied, log_time, counting) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
         Self {

@@ -133,8 +133,8 @@ impl Sessions {
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_add(session.hash);
         self.expiry_queue.insert((check_at, id));
-        let before = self.by_id.insert(id, session);
-        assert!(before.is_none(), "session {id} registered twice");
+        let replaced = self.by_id.insert(id, session);
+        assert!(replaced.is_none(), "session {id} registered twice");
     }
 
     pub fn close(&mut self, id: SessionId) {

@@ -141,7 +141,7 @@ impl Catalog {
         catalog
     }
 
-    /// The segments that continue `base` without a gap.
+    /// The segments that continue the stream from `base` on, up to the first gap.
     fn chain(&self, base: Point) -> impl Iterator<Item = Period> {
         let mut position = base.position;
         self.segments.range(Period { start: base, end: base }..).copied().filter(move |segment| {
@@ -214,8 +214,13 @@ impl Catalog {
     /// The next object to prune: one that is not needed to restore any state at `time` or later. Bases are pruned
     /// before segments, so an interrupted pruning leaves no gap.
     pub(super) fn expired(&self, time: UnixTime) -> Option<Object> {
-        let kept = self.bases.iter().take_while(|base| base.time <= time).last()?;
-        let base = self.bases.first().filter(|base| *base < kept).copied().map(Object::Base);
-        base.or(self.segments.first().filter(|segment| segment.end <= *kept).copied().map(Object::Segment))
+        let oldest_needed_base = self.bases.iter().take_while(|base| base.time <= time).last()?;
+        let base = self.bases.first().filter(|base| *base < oldest_needed_base).copied().map(Object::Base);
+        base.or(self
+            .segments
+            .first()
+            .filter(|segment| segment.end <= *oldest_needed_base)
+            .copied()
+            .map(Object::Segment))
     }
 }

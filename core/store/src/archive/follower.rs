@@ -22,7 +22,9 @@ pub struct FollowOptions {
     /// The delay before a failed task is repeated. For a base the delay doubles with each failure, because each attempt
     /// puts load on a member.
     pub retry_after: Span,
+    /// How long old states remain restorable. With `None`, nothing is deleted.
     pub keep_for: Option<Span>,
+    /// Members warn once the newest restorable state is older than this.
     pub warn_after: Span,
     /// A segment ends early at this size.
     pub segment_bytes: usize,
@@ -114,10 +116,12 @@ pub struct Follower {
     started: (Time, UnixTime),
     timers: Timers,
     /// The segment that is being filled. `None` until the cluster has said where its stream ends.
-    open: Option<Period>,
+    open_segment: Option<Period>,
+    /// The encoded pages of `open_segment`.
     pages: Vec<u8>,
     /// When the previous segment ended, and whether it was empty.
     sealed: (Time, bool),
+    /// The sealed segments that wait to be stored, oldest first.
     queue: VecDeque<(Period, Bytes)>,
     /// New segments are useless until there is a base at this position or later.
     needs_base_from: Option<u64>,
@@ -135,16 +139,16 @@ impl Follower {
     pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
         let last = catalog.segments.last().map(|segment| segment.end).or(base);
-        let is_behind_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
+        let is_after_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
         Self {
             options,
             started: (now, time_of_day),
             timers: Timers { read: now, write: now, store: now, base: now, delete: now },
-            open: last.map(|last| Period { start: last, end: last }),
+            open_segment: last.map(|last| Period { start: last, end: last }),
             pages: Vec::new(),
             sealed: (now, false),
             queue: VecDeque::new(),
-            needs_base_from: last.map(|last| last.position).filter(is_behind_gap),
+            needs_base_from: last.map(|last| last.position).filter(is_after_gap),
             may_have_diverged: last.is_some(),
             next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
             base_retry_delay: options.retry_after,
@@ -168,12 +172,16 @@ impl Follower {
         if self.is_segment_due(now) {
             self.seal(now);
         }
+        // Returns whether a task may begin now, and if so marks its kind as running.
         let begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
         let mut tasks = Vec::new();
-        if let Some(open) = self.open {
+        if let Some(open_segment) = self.open_segment {
             let may_read = self.queue.len() < self.options.queued_segments && self.reads_left != Some(0);
             if may_read && begin(&mut self.timers.read) {
-                tasks.push(Task::Read(BackupRequest::Read { position: open.end.position, time: open.end.time }));
+                tasks.push(Task::Read(BackupRequest::Read {
+                    position: open_segment.end.position,
+                    time: open_segment.end.time,
+                }));
             }
             let is_base_due = self.needs_base_from.is_some() || now >= self.next_periodic_base;
             if is_base_due && !self.may_have_diverged && begin(&mut self.timers.base) {
@@ -184,7 +192,7 @@ impl Follower {
         if begin(&mut self.timers.write) {
             let time = self.catalog.end().map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
-            tasks.push(Task::Write(if self.open.is_some() { report } else { BackupRequest::Follow }));
+            tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
         }
         if let Some((segment, content)) = self.queue.front().filter(|_| begin(&mut self.timers.store)) {
             tasks.push(Task::Store(Object::Segment(*segment), content.clone()));
@@ -195,8 +203,8 @@ impl Follower {
 
     /// An object that has expired by both the cluster's clock and the local one, so one wrong clock deletes nothing.
     fn expired(&self, now: Time) -> Option<Object> {
-        let own_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
-        self.catalog.expired(own_time.min(self.open?.end.time) - self.options.keep_for?)
+        let local_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
+        self.catalog.expired(local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
     }
 
     fn is_segment_due(&self, now: Time) -> bool {
@@ -209,12 +217,12 @@ impl Follower {
     }
 
     fn seal(&mut self, now: Time) {
-        let Some(open) = self.open.as_mut().filter(|open| open.start < open.end) else { return };
+        let Some(open_segment) = self.open_segment.as_mut().filter(|period| period.start < period.end) else { return };
         let mut content = mem::take(&mut self.pages);
         self.sealed = (now, content.is_empty());
-        content.extend(Object::Segment(*open).checksum(self.catalog.cluster, &content));
-        self.queue.push_back((*open, content.into()));
-        open.start = open.end;
+        content.extend(Object::Segment(*open_segment).checksum(self.catalog.cluster, &content));
+        self.queue.push_back((*open_segment, content.into()));
+        open_segment.start = open_segment.end;
     }
 
     /// Ends a task. `done` is `None` if it has failed.
@@ -233,14 +241,14 @@ impl Follower {
     fn on_read(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
         self.timers.read = now + self.options.retry_after;
         self.may_have_diverged = true;
-        let (Some(reply), Some(open)) = (reply, &mut self.open) else { return Ok(()) };
-        let end = open.end;
+        let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
+        let end = open_segment.end;
         match page_in(reply) {
             Ok(Some(page)) if page.first == end.position => {
                 if page.end.position > page.first {
                     page.encode(&mut self.pages);
                 }
-                open.end = end.max(page.end);
+                open_segment.end = end.max(page.end);
                 self.may_have_diverged = false;
                 self.timers.read = if page.more { now } else { now + self.options.read_every };
                 if let Some(reads_left) = self.reads_left.as_mut().filter(|_| !page.more) {
@@ -252,7 +260,7 @@ impl Follower {
             Err(FollowError::Refused(ExecutionError::Compacted(_))) => {
                 self.seal(now);
                 let later_base = self.catalog.bases.last().filter(|base| base.position > end.position);
-                self.open = later_base.map(|base| Period { start: *base, end: *base });
+                self.open_segment = later_base.map(|base| Period { start: *base, end: *base });
                 self.timers.read = now;
                 self.may_have_diverged = false;
                 Err(FollowError::Outrun(end))
@@ -264,8 +272,8 @@ impl Follower {
 
     fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
         self.timers.write = now + self.options.segment_every;
-        if let Some(Page { end, .. }) = reply.map_or(Ok(None), page_in)?.filter(|_| self.open.is_none()) {
-            self.open = Some(Period { start: end, end });
+        if let Some(Page { end, .. }) = reply.map_or(Ok(None), page_in)?.filter(|_| self.open_segment.is_none()) {
+            self.open_segment = Some(Period { start: end, end });
             self.needs_base_from = Some(end.position);
         }
         Ok(())

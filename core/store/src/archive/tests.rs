@@ -41,15 +41,15 @@ fn a_moment_in_a_gap_has_no_plan() {
     assert_eq!(base_at(1999), Err(Uncovered::BeginsAt(point(2))));
     assert_eq!([2000, 4999, 8000].map(base_at), [Ok(2), Ok(2), Ok(8)]);
     assert_eq!([5000, 7999].map(base_at), [Err(Uncovered::Gap(period(5, 8))); 2]);
-    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state must not pass for the newest");
+    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "no older state replaces the newest one");
 }
 
 #[test]
 fn one_wrong_clock_prunes_nothing() {
-    let prunes = |cluster_seconds: u64, own_seconds: u64| {
+    let prunes = |cluster_seconds: u64, local_seconds: u64| {
         let options = FollowOptions { keep_for: Some(Span::secs(10)), ..FollowOptions::default() };
         let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
-        let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(own_seconds * 1000));
+        let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
         follower.poll(Time::ZERO).contains(&Task::Delete(Object::Base(point(1))))
     };
     assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);

@@ -24,7 +24,7 @@ const PYTHON_PREFIX: &[u8] = b"/locks/";
 /// If `key`, attached to `lease`, takes part in a lock, an election or a semaphore, returns the name and the number of
 /// permits of that lock, election or semaphore.
 pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
-    let in_queue = || {
+    let parse_queue_key = || {
         let length = key.iter().rev().take(SUFFIX_BYTES_MAX).position(|byte| *byte == b'/')?;
         let (name, suffix) = key.split_at(key.len() - length - 1);
         let suffix = str::from_utf8(&suffix[1..]).ok()?;
@@ -33,7 +33,7 @@ pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
         let is_lease = |radix| i128::from_str_radix(id, radix).is_ok_and(|id| id as u64 == lease.0);
         Some((name, permits.parse().ok()?)).filter(|_| is_lease(16) || is_lease(10))
     };
-    in_queue().or(key.starts_with(PYTHON_PREFIX).then_some((key, 1)))
+    parse_queue_key().or(key.starts_with(PYTHON_PREFIX).then_some((key, 1)))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use core::ops::Bound;
 use iosdb_core::{LeaseId, Revision, UnixTime};
 use serde::Deserialize;
 
-/// The encoded rows of one name, by token and key.
+/// The encoded rows of one queue, ordered by their fencing token (the key's create revision) and key.
 type Rows = BTreeMap<(Revision, Bytes), Vec<u8>>;
 
 /// Collects the pages of a listing. A driver sends [`LockListing::request`] as a read, and repeats that until the
@@ -27,8 +27,8 @@ pub struct Queue<'a> {
     pub permits: u32,
     /// The number of holders. They are the first participants in the queue.
     pub holder_count: usize,
-    /// The number of participants in nested queues, such as `a/b` for the name `a`. All of them were visited to find
-    /// the holders.
+    /// The number of participants in nested queues, such as `a/b` for the name `a`. Finding the holders visits each of
+    /// those participants, so this number measures the work for this queue.
     pub nested_count: usize,
     rows: &'a Rows,
 }
@@ -104,14 +104,15 @@ impl LockListing {
         // A participant of `a` also waits for the keys of `a/b`.
         let [start, end] = [b"/", b"0"].map(|byte| Bytes::from([name, byte].concat()));
         let nested = self.queues.range(start..end).take_while(|_| first.key != name);
-        let mut others: Vec<Revision> = nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
-        others.sort_unstable();
-        let holds = |(ahead, it): &(usize, Participant<'_>)| {
-            let ahead = ahead + others.partition_point(|token| *token < it.token);
+        let mut nested_tokens: Vec<Revision> =
+            nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
+        nested_tokens.sort_unstable();
+        let is_holder = |(ahead, it): &(usize, Participant<'_>)| {
+            let ahead = ahead + nested_tokens.partition_point(|token| *token < it.token);
             ahead < permits as usize && permits_of(it) == permits
         };
-        let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(holds).count();
-        Queue { name, kind, permits, holder_count, nested_count: others.len(), rows }
+        let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(is_holder).count();
+        Queue { name, kind, permits, holder_count, nested_count: nested_tokens.len(), rows }
     }
 }
 

@@ -131,9 +131,10 @@ impl Claim {
         let fence = self.waiter.as_ref().and_then(Waiter::fence).cloned();
         let is_holder = self.waiter.is_none() || fence.is_some();
         let until = self.lease.valid_until();
-        let now_held = lease.filter(|_| is_holder && context.now < until).map(|lease| Holding { lease, fence, until });
-        match (self.holding(), now_held) {
-            (Some(before), Some(now)) if (before.lease, &before.fence) != (now.lease, &now.fence) => {
+        let new_holding =
+            lease.filter(|_| is_holder && context.now < until).map(|lease| Holding { lease, fence, until });
+        match (self.holding(), new_holding) {
+            (Some(before), Some(after)) if (before.lease, &before.fence) != (after.lease, &after.fence) => {
                 self.end(context, End::Lost);
             }
             (_, Some(holding)) if self.lease.unconfirmed_at() <= context.now => {
@@ -175,13 +176,17 @@ impl Recipe for Claim {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let change = match &self.last_report {
+        let next_report_at = match &self.last_report {
             Some(Report::Ended(_)) => return self.lease.deadline(),
             Some(Report::Held(holding)) => holding.until.min(self.lease.unconfirmed_at()),
             Some(Report::Unconfirmed(holding)) => holding.until,
             _ => self.acquire_deadline,
         };
         let waiter = self.waiter.as_ref().and_then(Waiter::deadline);
-        [self.lease.deadline(), waiter, Some(change)].into_iter().flatten().min().filter(|time| *time != Time::NEVER)
+        [self.lease.deadline(), waiter, Some(next_report_at)]
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|time| *time != Time::NEVER)
     }
 }

@@ -71,7 +71,7 @@ impl LeaseKeeper {
 
     /// The time at which the lease becomes unconfirmed, unless an answer arrives first.
     pub fn unconfirmed_at(&self) -> Time {
-        self.unacknowledged_since.map_or(Time::NEVER, |sent| sent + self.refresh_interval())
+        self.unacknowledged_since.map_or(Time::NEVER, |sent_at| sent_at + self.refresh_interval())
     }
 
     pub fn is_finished(&self) -> bool {
@@ -132,13 +132,15 @@ impl LeaseKeeper {
         request: OperationId,
         outcome: &Outcome,
     ) -> Result<(), String> {
-        let Some((sent, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
+        let Some((sent_at, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         match (self.stage, answer) {
             (LeaseStage::Revoke(_), Answer::Done(_, crate::OperationReply::Granted { .. }) | Answer::Failed { .. }) => {
             }
             // The lease is revoked, has already expired, or cannot be revoked and will expire.
             (LeaseStage::Revoke(_) | LeaseStage::Finished, _) => self.stage = LeaseStage::Finished,
-            (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => self.confirm(sent, ttl),
+            (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
+                self.confirm(sent_at, ttl)
+            }
             (LeaseStage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
             (LeaseStage::Grant, Answer::Failed { is_outcome_unknown, .. }) => {
                 if is_outcome_unknown {
@@ -147,7 +149,7 @@ impl LeaseKeeper {
             }
             (LeaseStage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
             {
-                Some(ttl) if ttl > Span::ZERO => self.confirm(sent, ttl),
+                Some(ttl) if ttl > Span::ZERO => self.confirm(sent_at, ttl),
                 _ => self.replace(),
             },
             (LeaseStage::Refresh, Answer::Failed { .. }) => {}
@@ -158,13 +160,13 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// Records that a grant or refresh sent at time `sent` has succeeded, so the lease existed after that time.
-    fn confirm(&mut self, sent: Time, ttl: Span) {
+    /// Records that a grant or refresh sent at time `sent_at` has succeeded, so the lease existed after that time.
+    fn confirm(&mut self, sent_at: Time, ttl: Span) {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;
-        self.valid_until = sent + Span(ttl.0 / 100).times(99);
+        self.valid_until = sent_at + Span(ttl.0 / 100).times(99);
         self.unacknowledged_since = None;
-        self.requests.wait_until(sent + self.refresh_interval());
+        self.requests.wait_until(sent_at + self.refresh_interval());
     }
 
     fn refresh_interval(&self) -> Span {

@@ -192,7 +192,7 @@ impl Waiter {
 
     /// This participant's key, whether or not it holds a permit.
     pub fn own_key(&self) -> Option<&Fence> {
-        self.own_key.as_ref().map(|own| &own.fence)
+        self.own_key.as_ref().map(|own_key| &own_key.fence)
     }
 
     /// Whether the key exists, or may exist after an unknown outcome.
@@ -209,19 +209,19 @@ impl Waiter {
     /// writes it even while it waits.
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
-        if let Some(own) = &mut self.own_key {
-            own.refused_write = None;
+        if let Some(own_key) = &mut self.own_key {
+            own_key.refused_write = None;
         }
     }
 
     /// This participant's key, if it holds a permit.
     pub fn fence(&self) -> Option<&Fence> {
-        self.own_key.as_ref().filter(|own| own.is_holder).map(|own| &own.fence)
+        self.own_key.as_ref().filter(|own_key| own_key.is_holder).map(|own_key| &own_key.fence)
     }
 
     /// The key of the predecessor in the queue.
     pub fn predecessor(&self) -> Option<&Bytes> {
-        self.own_key.as_ref().filter(|own| !own.is_holder).and_then(|_| self.watched_keys.first())
+        self.own_key.as_ref().filter(|own_key| !own_key.is_holder).and_then(|_| self.watched_keys.first())
     }
 
     /// The next request, if there is one to send.
@@ -229,10 +229,10 @@ impl Waiter {
         self.lease?;
         match &self.own_key {
             None => Some(RequestKind::Enter),
-            Some(own) if own.is_stale => Some(RequestKind::Read),
-            Some(own)
-                if (own.is_holder || self.is_etcd_compatible)
-                    && (own.refused_write.is_some() || own.value != self.target.value) =>
+            Some(own_key) if own_key.is_stale => Some(RequestKind::Read),
+            Some(own_key)
+                if (own_key.is_holder || self.is_etcd_compatible)
+                    && (own_key.refused_write.is_some() || own_key.value != self.target.value) =>
             {
                 Some(RequestKind::Proclaim)
             }
@@ -282,13 +282,13 @@ impl Waiter {
         let value = Some(&self.target.value[..]);
         let encode = |operation| Bytes::from(encode_list(&[operation]));
         match &self.own_key {
-            Some(own) if kind == RequestKind::Read => {
-                encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
+            Some(own_key) if kind == RequestKind::Read => {
+                encode(Operation::Range(Range { created: (Revision(0), own_key.fence.token), ..queue }))
             }
-            Some(own) => {
+            Some(own_key) => {
                 // A delayed retry must not restore an old value, so each attempt requires an unchanged modify revision.
-                let key = &own.fence.key[..];
-                let target = crate::Target::Modified(own.modified);
+                let key = &own_key.fence.key[..];
+                let target = crate::Target::Modified(own_key.modified);
                 let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
                 let put = Put { key, value, lease: PutLease::Keep, previous: false };
                 let transaction = Transaction::default().when(last_write).then(Operation::Put(put));
@@ -322,7 +322,7 @@ impl Waiter {
             Answer::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
             Answer::Failed { is_outcome_unknown, .. } => {
-                self.own_key.iter_mut().for_each(|own| own.has_unknown_write |= is_outcome_unknown);
+                self.own_key.iter_mut().for_each(|own_key| own_key.has_unknown_write |= is_outcome_unknown);
                 self.may_have_entered |= is_outcome_unknown && kind == RequestKind::Enter;
                 return Ok(());
             }
@@ -334,13 +334,17 @@ impl Waiter {
             (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
                 return self.read_queue(context, revision, queue);
             }
-            (RequestKind::Enter, [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)], own) => {
-                *own = queue.first().map(|newest| OwnKey::new(&newest, value));
+            (
+                RequestKind::Enter,
+                [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)],
+                own_key,
+            ) => {
+                *own_key = queue.first().map(|newest| OwnKey::new(&newest, value));
                 return self.read_queue(context, revision, queue);
             }
-            (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own)) => {
-                (own.value, own.modified, own.has_unknown_write) = (value, revision, false);
-                context.report(match own.refused_write.take() {
+            (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
+                (own_key.value, own_key.modified, own_key.has_unknown_write) = (value, revision, false);
+                context.report(match own_key.refused_write.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
                 });
@@ -356,22 +360,22 @@ impl Waiter {
     /// was meant to write.
     fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
-        let (Some(own), Some(found)) = (&mut self.own_key, &found) else { return self.own_key = found };
-        if own.fence != found.fence {
-            *own = found.clone();
+        let (Some(own_key), Some(found)) = (&mut self.own_key, &found) else { return self.own_key = found };
+        if own_key.fence != found.fence {
+            *own_key = found.clone();
             return;
         }
-        (own.value, own.modified, own.has_unknown_write) = (found.value.clone(), found.modified, false);
-        let (wanted, refusal) = match own.refused_write.take() {
+        (own_key.value, own_key.modified, own_key.has_unknown_write) = (found.value.clone(), found.modified, false);
+        let (wanted, refusal) = match own_key.refused_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
             Some((refused, why)) => {
-                self.target.value = own.value.clone();
+                self.target.value = own_key.value.clone();
                 (refused, Some(why))
             }
             None => (value.clone(), None),
         };
-        if own.value == wanted {
-            context.report(Report::Proclaimed { revision: own.modified });
+        if own_key.value == wanted {
+            context.report(Report::Proclaimed { revision: own_key.modified });
         } else if let Some(why) = refusal {
             context.report(Report::NotProclaimed { why });
         }
@@ -382,16 +386,17 @@ impl Waiter {
     /// An earlier attempt to write the new value may still be in flight. Each attempt requires that the key's modify
     /// revision is unchanged. So rewriting the previous value ensures that the earlier attempt can no longer succeed.
     fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
-        let own = self.own_key.as_mut().expect("only the holder of a key replaces its value");
-        let is_wanted = self.target.value == refused;
-        match own.refused_write.take() {
+        let own_key = self.own_key.as_mut().expect("only the holder of a key replaces its value");
+        // The application may have proclaimed yet another value in the meantime.
+        let is_latest_value = self.target.value == refused;
+        match own_key.refused_write.take() {
             // The rewrite of the previous value was refused too.
             Some((_, why)) => context.report(Report::NotProclaimed { why }),
-            None if is_wanted && own.has_unknown_write => own.refused_write = Some((refused, why)),
+            None if is_latest_value && own_key.has_unknown_write => own_key.refused_write = Some((refused, why)),
             None => context.report(Report::NotProclaimed { why }),
         }
-        if is_wanted {
-            self.target.value = own.value.clone();
+        if is_latest_value {
+            self.target.value = own_key.value.clone();
         }
     }
 
@@ -403,7 +408,7 @@ impl Waiter {
         revision: Revision,
         queue: &Found<'_>,
     ) -> Result<(), WaitError> {
-        let is_own = |pair: &Pair<'_>| self.own_key.as_ref().is_some_and(|own| own.matches(pair));
+        let is_own = |pair: &Pair<'_>| self.own_key.as_ref().is_some_and(|own_key| own_key.matches(pair));
         if !queue.first().as_ref().is_some_and(is_own) {
             self.leave(context);
             return Ok(());
@@ -420,20 +425,21 @@ impl Waiter {
         }
         self.has_permit_conflict = has_permit_conflict;
         let oldest = queue.pairs.items().last().expect("the queue contains this participant's key");
-        if let Some(other) = self.target.conflicting_permits(oldest.key).filter(|_| has_permit_conflict) {
-            let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
+        if let Some(holder_permits) = self.target.conflicting_permits(oldest.key).filter(|_| has_permit_conflict) {
+            let (key, own_permits) = (oldest.key.escape_ascii(), self.target.permits);
             return Err(WaitError::Fatal(format!(
-                "the number of permits is {other} for the holder \"{key}\", but {own} here. \
+                "the number of permits is {holder_permits} for the holder \"{key}\", but {own_permits} here. \
                  Use the same number, or another name"
             )));
         }
-        let (own, permits) = (self.own_key.as_mut().expect("the key was found above"), self.target.permits as usize);
+        let (own_key, permits) =
+            (self.own_key.as_mut().expect("the key was found above"), self.target.permits as usize);
         let ahead = queue.pairs.items().skip(1).take(permits);
         let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
-        own.is_holder = ahead.len() < permits && !has_permit_conflict;
-        own.is_stale = false;
-        if own.is_holder {
-            ahead = vec![own.fence.key.clone()];
+        own_key.is_holder = ahead.len() < permits && !has_permit_conflict;
+        own_key.is_stale = false;
+        if own_key.is_holder {
+            ahead = vec![own_key.fence.key.clone()];
         }
         self.watch(context, ahead, revision.next());
         Ok(())
@@ -444,8 +450,8 @@ impl Waiter {
         let (first, last) =
             (keys.iter().min().expect("keys is not empty"), keys.iter().max().expect("keys is not empty"));
         let end = [&last[..], &[0]].concat();
-        let span = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
-        self.watcher.open(context, Watch { no_puts: true, ..Watch::new(span) }, from);
+        let key_range = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
+        self.watcher.open(context, Watch { no_puts: true, ..Watch::new(key_range) }, from);
         self.watched_keys = keys;
     }
 
@@ -468,8 +474,8 @@ impl Waiter {
 
     /// Marks the queue as stale, so that the next request reads it again.
     fn read_again(&mut self) {
-        if let Some(own) = &mut self.own_key {
-            own.is_stale = true;
+        if let Some(own_key) = &mut self.own_key {
+            own_key.is_stale = true;
         }
     }
 }

@@ -20,12 +20,14 @@ pub struct LeasePage<'a> {
 pub struct LeaseRow<'a> {
     pub lease: LeaseId,
     pub ttl: Span,
-    /// Measured from the log time of the last batch.
+    /// The time until the lease ends, measured from the log time of the last batch.
     pub left: Span,
     /// The number of the lease's keys. It is 0 in a list of locks, because the reader of that list may have no right to
     /// read the lease's other keys.
     pub key_count: u64,
+    /// Who has granted the lease, and when.
     pub granted: Stamp<'a>,
+    /// The key of this row, with the first bytes of its value. `None` for a lease without keys.
     pub pair: Option<Pair<'a>>,
     /// The time of the key's last write.
     pub written: UnixTime,

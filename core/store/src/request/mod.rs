@@ -123,7 +123,7 @@ fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<KeyWrite<'a>>)
     }
 }
 
-/// Checks a whole request, and returns whether it is read-only.
+/// Checks a whole request, and returns whether it writes or only reads.
 pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
     let operations = List::new(request);
     let count = check_list(operations, 0)?;

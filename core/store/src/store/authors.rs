@@ -155,18 +155,18 @@ impl Authors {
                 return UNKNOWN;
             }
         }
-        let id = self.free.pop_first().unwrap_or(self.end());
+        let id = self.free.pop_first().unwrap_or(self.next_new_id());
         self.insert(id, self.recent.0.clone());
         id
     }
 
-    fn end(&self) -> AuthorId {
+    fn next_new_id(&self) -> AuthorId {
         FIRST_ROW + self.references.len() as AuthorId
     }
 
     fn insert(&mut self, id: AuthorId, name: Vec<u8>) {
         let index = usize::from(id - FIRST_ROW);
-        self.free.extend(self.end()..id);
+        self.free.extend(self.next_new_id()..id);
         self.references.resize(self.references.len().max(index + 1), References::default());
         self.references[index] = References::default();
         self.idle.insert((Revision(0), id));
@@ -210,7 +210,8 @@ impl Authors {
     /// Restores a row of a snapshot. Returns `None` if it is invalid.
     pub fn restore(&mut self, row: &[u8]) -> Option<()> {
         let (id, name) = self.names.decode(row)?;
-        ((self.end()..1 << ID_BITS).contains(&id) && !self.ids.contains_key(&name)).then(|| self.insert(id, name))
+        ((self.next_new_id()..1 << ID_BITS).contains(&id) && !self.ids.contains_key(&name))
+            .then(|| self.insert(id, name))
     }
 
     /// `references` lists every reference to an author: the id, and whether the reference comes from a holder.
@@ -219,8 +220,8 @@ impl Authors {
         for (id, is_holder) in references.filter(|(id, _)| *id >= FIRST_ROW) {
             *holders.entry(id).or_insert(0) += u64::from(is_holder);
         }
-        let counted = self.names.keys().map(|id| (*id, self.references[usize::from(id - FIRST_ROW)].holders));
-        audit::compare("authors and their holders", counted.collect(), holders)?;
+        let stored_counts = self.names.keys().map(|id| (*id, self.references[usize::from(id - FIRST_ROW)].holders));
+        audit::compare("authors and their holders", stored_counts.collect(), holders)?;
         audit::compare("ids of authors", self.ids.len() + self.free.len(), self.references.len())?;
         let tenants = self.names.values().map(|name| (tenant_of(name), 1));
         audit::compare("authors of each tenant", &self.rows_by_tenant, &tenants.collect())?;

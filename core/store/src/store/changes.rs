@@ -25,12 +25,12 @@ impl Store {
     /// changes, plus one. The offset is needed because 0 encodes "no cursor".
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
-        let unread = match (query.newest_first, query.keys) {
+        let boundary = match (query.newest_first, query.keys) {
             (true, Keys::One(key)) => self.fill_from_key(&mut page, key, positions),
             (true, _) => self.fill(&mut page, positions.rev()).map(|position| position + 1),
             (false, _) => self.fill(&mut page, positions),
         };
-        let (changes, cursor) = (List::new(&page.bytes), unread.map(|boundary| boundary + 1));
+        let (changes, cursor) = (List::new(&page.bytes), boundary.map(|boundary| boundary + 1));
         writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now: self.stamps.now });
         Ok(())
     }
@@ -81,6 +81,7 @@ impl Store {
         if let Some(position) = self.fill(page, chain.take_while(|position| positions.contains(position))) {
             return Some(position + 1);
         }
+        // No retained change is left. The last item is the key's earlier entry, whose write is compacted.
         let oldest = history.earliest_from(history.first(), latest).and_then(|position| history.get(position));
         let is_selected = |entry: &&Entry| {
             let is_unread = page.query.cursor.is_none_or(|cursor| entry.change.0 < cursor.saturating_sub(1));
@@ -96,13 +97,13 @@ impl Store {
         if page.count == page.query.limit {
             return false;
         }
-        let cut = |value: &mut &[u8]| {
+        let truncate_value = |value: &mut &[u8]| {
             let length = value.len() as u32;
             *value = &value[..length.min(page.query.value_bytes) as usize];
             length
         };
-        let value_len = cut(&mut event.pair.value);
-        let previous_len = event.previous.as_mut().map_or(0, |previous| cut(&mut previous.value));
+        let value_len = truncate_value(&mut event.pair.value);
+        let previous_len = event.previous.as_mut().map_or(0, |previous| truncate_value(&mut previous.value));
         let (stamp, is_compacted) = (self.stamps.unpack(stamp), event.revision < self.history.compacted());
         let start = page.bytes.len();
         StampedEvent { event, stamp, value_len, previous_len, is_compacted }.encode(&mut page.bytes);

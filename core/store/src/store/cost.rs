@@ -26,9 +26,9 @@ impl Store {
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
         // Computing the estimate visits keys. For a forbidden request, the time that this takes would reveal the number
         // of keys.
-        let is_short = |operation| matches!(operation, Some(Operation::Put(_)));
+        let is_put = |operation| matches!(operation, Some(Operation::Put(_)));
         if self.users.status.is_enabled
-            && (List::new(request).into_iter().all(is_short)
+            && (List::new(request).into_iter().all(is_put)
                 || self.check_rights(caller, Action::Request(request)).is_err())
         {
             return Span::ZERO;
@@ -53,10 +53,10 @@ impl Store {
                     ))
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let compared = compares.into_iter().map_while(|compare| compare);
-                    let compared = compared.map(|compare| self.count(compare.keys, u32::MAX, budget)).sum();
+                    let compares = compares.into_iter().map_while(|compare| compare);
+                    let compared_keys = compares.map(|compare| self.count(compare.keys, u32::MAX, budget)).sum();
                     let branches = [then, otherwise].map(|branch| self.operations_time(branch, budget).0);
-                    Span(VISIT_TIME.times(compared).0 + branches[0] + branches[1])
+                    Span(VISIT_TIME.times(compared_keys).0 + branches[0] + branches[1])
                 }
                 Operation::AllowLarge => {
                     budget.keys_left = budget.keys_left.saturating_add(core::mem::take(&mut budget.large_visits));

@@ -97,7 +97,7 @@ impl Entries {
         }
         self.add_hint(hash, slot);
         let before = self.slot_by_key.insert(key.clone(), slot as u32);
-        assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
+        assert!(before.is_none(), "the key to insert already has an entry");
         if slot.is_multiple_of(CHUNK_SIZE) {
             self.slots.push(Vec::new());
         }

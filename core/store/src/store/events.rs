@@ -18,7 +18,7 @@ impl Store {
         out: &mut Vec<u8>,
     ) -> EventCursor {
         let (start, mut revision) = (out.len(), from.revision);
-        assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is freed");
+        assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is no longer in memory");
         let mut revision_start = start;
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
@@ -51,7 +51,7 @@ impl Store {
             StateAfter::Replaced(entry) => Some(entry),
             StateAfter::Current => Some(self.entries.get(key).expect("the key was not changed again")),
         };
-        let deleted = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
+        let tombstone = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
         let mut before = change.before.as_ref().filter(|_| watch.previous);
         if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
             // The same request wrote this entry, so no client has seen it. As in etcd, report the entry from before
@@ -61,7 +61,7 @@ impl Store {
         }
         Event {
             revision: change.revision,
-            pair: after.map_or(Pair { key, value: b"", metadata: deleted }, |entry| entry.pair(key)),
+            pair: after.map_or(Pair { key, value: b"", metadata: tombstone }, |entry| entry.pair(key)),
             deleted: change.is_deletion,
             previous: before.map(|entry| entry.pair(key)),
         }

@@ -183,7 +183,7 @@ impl Store {
             }
         }
         let key_hash = xxh3_64(key);
-        let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
+        let Some((stored_key, entry)) = self.entries.get_mut(key, key_hash) else {
             let key = Key::new(key);
             if self.history.deleted_at(&key) == Some(modified) && !execution.may_rewrite {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
@@ -198,7 +198,7 @@ impl Store {
             return Err(ExecutionError::DuplicateKey(Box::from(key)));
         }
         // The rest does the same as `Store::replace`, without another search for the key.
-        let key = stored.clone();
+        let key = stored_key.clone();
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
             snapshot_progress.entries.keep(&key, || Some(entry.clone()));
         }
@@ -239,14 +239,14 @@ impl Store {
         let mut pairs = writer.pairs(true);
         for key in deleted {
             let entry = self.remove(&key).expect("it was found above");
-            let mut pushed = Ok(());
+            let mut push_result = Ok(());
             if previous {
-                pushed = pairs.push(entry.pair(key.as_slice()));
+                push_result = pairs.push(entry.pair(key.as_slice()));
             } else {
                 pairs.add_to_count(1);
             }
             self.history.push(execution.revision, key, Some(entry), true, self.stamps.current());
-            pushed?;
+            push_result?;
         }
         pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice))
     }
@@ -328,7 +328,7 @@ impl Store {
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
-        self.users.own(lease, execution.at.caller);
+        self.users.record_owner(lease, execution.at.caller);
         self.stamps.set_grant(lease, Some(self.stamps.current()));
         let (owner, id_counter) = (self.users.identify(execution.at.caller).ok().flatten(), self.leases.id_counter);
         self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
@@ -349,14 +349,14 @@ impl Store {
 
     /// Revokes expired leases.
     pub(super) fn expire_leases(&mut self) {
-        let mut keys = 0;
-        while keys < self.work_limits.expired_keys
+        let mut deleted_count = 0;
+        while deleted_count < self.work_limits.expired_keys
             && let Some(lease) = self.leases.next_expired(self.log_time)
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
             self.stamps.begin_as(Stamp { time: self.stamps.now, author: Author::LeaseExpiry });
-            keys += 1 + self.end_lease(lease, revision);
+            deleted_count += 1 + self.end_lease(lease, revision);
             self.end_changes(start, revision);
         }
     }

@@ -242,7 +242,7 @@ impl History {
         let (mut low, mut high) = (from, self.end);
         while low < high {
             let middle = low + (high - low) / 2;
-            if is_before(self.in_memory(Position(middle)).expect("it is not freed")) {
+            if is_before(self.in_memory(Position(middle)).expect("the change is still in memory")) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -353,12 +353,12 @@ impl History {
         let distance = (self.end - previous.0) as u32;
         let earlier = self.links_mut(previous);
         earlier.next = distance;
-        let further = if earlier.skip != 0 && earlier.skip_count < SKIP_COUNT_MAX {
+        let extended_skip = if earlier.skip != 0 && earlier.skip_count < SKIP_COUNT_MAX {
             earlier.skip.checked_add(distance)
         } else {
             None
         };
-        let (skip, skip_count) = further.map_or((distance, 1), |skip| (skip, earlier.skip_count + 1));
+        let (skip, skip_count) = extended_skip.map_or((distance, 1), |skip| (skip, earlier.skip_count + 1));
         Links { next: 0, previous: distance, skip, skip_count }
     }
 
@@ -398,12 +398,14 @@ impl History {
     }
 
     fn first_excluded(&self, view: ReadView, latest: Position) -> Option<(Position, &Change)> {
-        let later = |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
-        let (mut position, mut change) = (latest, later(latest)?);
+        let excluded_at =
+            |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
+        let (mut position, mut change) = (latest, excluded_at(latest)?);
         loop {
             let Links { previous, skip, .. } = *self.links(position);
-            let earlier = |distance| position.back(distance).and_then(|earlier| Some((earlier, later(earlier)?)));
-            match earlier(skip).or_else(|| earlier(previous)) {
+            let step_back =
+                |distance| position.back(distance).and_then(|earlier| Some((earlier, excluded_at(earlier)?)));
+            match step_back(skip).or_else(|| step_back(previous)) {
                 Some(earlier) => (position, change) = earlier,
                 None => return Some((position, change)),
             }
@@ -496,7 +498,7 @@ impl History {
         let end = self.freed_until + FREED_CHANGES_MAX;
         while self.can_free(bytes_max) && self.freed_until < end {
             let (chunk, index) = (&mut self.chunks[0], (self.freed_until % CHUNK_SIZE) as usize);
-            let change = chunk.changes[index].take().expect("it is not freed");
+            let change = chunk.changes[index].take().expect("the change is still in memory");
             if change.is_deletion && chunk.links[index].next == 0 {
                 self.deleted_keys.remove(&change.key);
             }

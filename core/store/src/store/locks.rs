@@ -11,32 +11,36 @@ use alloc::vec::Vec;
 use iosdb_core::LeaseId;
 
 impl Store {
-    pub(super) fn describe_leases(&self, LeaseQuery { locks, from }: LeaseQuery<'_>, writer: &mut Writer<'_>) {
-        // A bound of the key interval may be as long as a request, so it is copied once here, not for each lease.
-        let start = Key::new(locks.map_or(b"", |keys| keys.first()));
-        let resumed = Key::new(from.key.max(start.as_slice()));
-        // One visit for each selected key, and one for a lease without such a key.
-        let visits = self.leases.all_ids_from(from.lease).flat_map(|lease| {
-            let first = if lease == from.lease { &resumed } else { &start };
-            let mut keys = (self.leases.keys_from(lease, first).map(Key::as_slice))
-                .take_while(move |key| locks.is_none_or(|keys| keys.contains(key)));
+    /// Writes one page. With a `lock_range`, the page has a row for each key in that range that takes part in a lock.
+    /// Without one, the page has a row for each lease, with the lease's first key.
+    pub(super) fn describe_leases(&self, query: LeaseQuery<'_>, writer: &mut Writer<'_>) {
+        let LeaseQuery { locks: lock_range, from: cursor } = query;
+        // A bound of the range may be as long as a request, so it is copied once here, not for each lease.
+        let range_start = Key::new(lock_range.map_or(b"", |range| range.first()));
+        let resume_key = Key::new(cursor.key.max(range_start.as_slice()));
+        // The scan visits pairs of a lease and one of its keys. A lease without a key in the range is visited once,
+        // with `None`, so that it counts against the limit on visits too.
+        let visits = self.leases.all_ids_from(cursor.lease).flat_map(|lease| {
+            let start_key = if lease == cursor.lease { &resume_key } else { &range_start };
+            let mut keys = (self.leases.keys_from(lease, start_key).map(Key::as_slice))
+                .take_while(move |key| lock_range.is_none_or(|range| range.contains(key)));
             let first_key = keys.next();
-            [first_key]
-                .into_iter()
-                .chain(keys.take_while(move |_| locks.is_some()).map(Some))
-                .map(move |it| (lease, it))
+            // Only a list of locks visits more than the first key of a lease.
+            let further_keys = keys.take_while(move |_| lock_range.is_some()).map(Some);
+            [first_key].into_iter().chain(further_keys).map(move |key| (lease, key))
         });
         let (mut rows, mut next) = (Vec::new(), None);
         for (visited, (lease, key)) in visits.enumerate() {
-            let start = rows.len();
-            let is_wanted = locks.is_none() || key.is_some_and(|key| claim_of(key, lease).is_some());
-            if is_wanted {
-                let key_count = if locks.is_none() { self.leases.keys(lease).len() as u64 } else { 0 };
+            let row_start = rows.len();
+            let has_row = lock_range.is_none() || key.is_some_and(|key| claim_of(key, lease).is_some());
+            if has_row {
+                let key_count = if lock_range.is_none() { self.leases.keys(lease).len() as u64 } else { 0 };
                 self.lease_row(lease, key, key_count).encode(&mut rows);
             }
-            if visited == self.work_limits.range_keys || is_wanted && writer.reserve_bytes(rows.len() - start).is_err()
+            if visited == self.work_limits.range_keys
+                || has_row && writer.reserve_bytes(rows.len() - row_start).is_err()
             {
-                rows.truncate(start);
+                rows.truncate(row_start);
                 next = Some(LeaseCursor { lease, key: key.unwrap_or_default() });
                 break;
             }

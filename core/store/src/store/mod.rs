@@ -147,8 +147,8 @@ impl Entry {
     }
 
     fn weight(&self, key: &Key) -> u64 {
-        let attached = if self.metadata.lease == LeaseId::NONE { 0 } else { LEASE_ATTACHMENT_BYTES };
-        ENTRY_OVERHEAD_BYTES + attached + (key.as_slice().len() + self.value.len()) as u64
+        let attachment_bytes = if self.metadata.lease == LeaseId::NONE { 0 } else { LEASE_ATTACHMENT_BYTES };
+        ENTRY_OVERHEAD_BYTES + attachment_bytes + (key.as_slice().len() + self.value.len()) as u64
     }
 
     fn pair<'a>(&'a self, key: &'a [u8]) -> Pair<'a> {

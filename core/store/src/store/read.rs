@@ -59,9 +59,9 @@ impl Store {
             Operation::Range(range) => self.read_range(&range, pagination, writer),
             Operation::ShowLease { lease, keys } => {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-                let left = expiry.end.since(self.log_time);
+                let time_left = expiry.end.since(self.log_time);
                 let attached_keys = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
-                writer.lease([lease.0, expiry.ttl.0, left.0], attached_keys)
+                writer.lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)
             }
             Operation::Sizes(query) if pagination == Pagination::Allowed => {
                 self.read_sizes(query, writer);
@@ -197,6 +197,7 @@ impl Store {
         if history.end().0 - first.0 > count * CHANGES_PER_VISIT {
             return None;
         }
+        // Each key that was deleted since `view` is added back, and each key that was created since is subtracted.
         let mut created = 0;
         for (_, change) in history.range(first..history.end()) {
             if (change.is_deletion || change.before.is_none()) && keys.contains(change.key.as_slice()) {
@@ -262,25 +263,26 @@ impl Store {
         let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A read of the current state skips deleted keys.
-        let is_past = view.revision < history.latest();
-        let mut deleted_keys = history.deleted_keys(Bound::Included(&from)).take_while(move |_| is_past).peekable();
+        let reads_past = view.revision < history.latest();
+        let mut deleted_keys = history.deleted_keys(Bound::Included(&from)).take_while(move |_| reads_past).peekable();
         // Deletions that are compacted and irrelevant to the view are skipped, so that all members visit the same keys.
         let is_compacted = view.revision < history.compacted();
         let first_deletion = if is_compacted { history.first_at(view.revision.next()) } else { history.first() };
-        let replaced = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
+        let entry_in_view = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
         let entries = core::iter::from_fn(move || {
-            let is_current = match (current.peek(), deleted_keys.peek()) {
+            let is_current_key_next = match (current.peek(), deleted_keys.peek()) {
                 (Some((one, _)), Some((other, _))) => one < other,
                 (one, _) => one.is_some(),
             };
-            if !is_current {
+            if !is_current_key_next {
                 let (key, latest) = deleted_keys.next()?;
-                return Some((key, (latest >= first_deletion).then(|| replaced(latest).flatten())));
+                return Some((key, (latest >= first_deletion).then(|| entry_in_view(latest).flatten())));
             }
             let (key, entry) = current.next()?;
             let is_included = view.includes(entry.metadata.modified, entry.change);
-            Some((key, Some(if is_included { Some(entry) } else { replaced(entry.change).flatten() })))
+            Some((key, Some(if is_included { Some(entry) } else { entry_in_view(entry.change).flatten() })))
         });
+        // In each item, an outer `None` marks a deleted key that is skipped.
         entries.take_while(move |(key, _)| keys.contains(key.as_slice())).filter_map(|(key, entry)| Some((key, entry?)))
     }
 }

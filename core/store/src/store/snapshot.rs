@@ -142,8 +142,7 @@ impl Store {
     /// Restores one part. Returns `None` if the part is invalid.
     pub(super) fn restore_part(&mut self, part: &[u8]) -> Option<()> {
         let mut part = Cursor::new(part);
-        let read_counter =
-            |part: &mut Cursor<'_>| part.u64().filter(|read_counter| *read_counter <= SNAPSHOT_COUNTER_MAX);
+        let read_counter = |part: &mut Cursor<'_>| part.u64().filter(|counter| *counter <= SNAPSHOT_COUNTER_MAX);
         match part.u8()? {
             HEAD => {
                 let (revision, log_time) = (Revision(read_counter(&mut part)?), Time(read_counter(&mut part)?));

@@ -150,11 +150,11 @@ impl Stamps {
         if self.now.is_known() { hash_words([state, now, time, revision, tables]) } else { state }
     }
 
-    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress.
-    pub fn capture(&mut self, is_wanted: bool) {
-        self.captured_clock = (is_wanted && self.now.is_known()).then(|| self.clock());
-        self.authors.names.capture(is_wanted);
-        self.grants.capture(is_wanted);
+    /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress.
+    pub fn capture(&mut self, should_start: bool) {
+        self.captured_clock = (should_start && self.now.is_known()).then(|| self.clock());
+        self.authors.names.capture(should_start);
+        self.grants.capture(should_start);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -227,9 +227,14 @@ impl Store {
         let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
         audit::require(changes().map(|it| it.stamp.time()).chain([*now]).is_sorted(), "the time of day goes back")?;
         audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
-        let held = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());
-        let named = changes().flat_map(|change| change.before.iter().map(|entry| entry.stamp).chain([change.stamp]));
-        authors.audit(held.map(|it| (it.author(), true)).chain(named.map(|it| (it.author(), false))), has_snapshot)?;
+        let of_holders =
+            self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());
+        let of_changes =
+            changes().flat_map(|change| change.before.iter().map(|entry| entry.stamp).chain([change.stamp]));
+        authors.audit(
+            of_holders.map(|it| (it.author(), true)).chain(of_changes.map(|it| (it.author(), false))),
+            has_snapshot,
+        )?;
         grants.audit(has_snapshot)
     }
 }

@@ -87,8 +87,8 @@ impl Stream {
         if self.state == State::default() {
             return hash;
         }
-        let [time, due] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
-        hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, due, self.rows.hash])
+        let [time, overdue_at] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
+        hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
     }
 
     /// Starts a snapshot at this point, or aborts the one in progress.
@@ -214,7 +214,7 @@ impl Store {
         let rows_before = rows.peek().map_or(state.next_row, |(_, row)| row.number);
         let changes_before = first.checked_sub(rows_before).filter(|_| first >= oldest).ok_or_else(compacted)?;
         let mut changes = self.history.range(Position(changes_before)..self.history.end());
-        let (mut records, mut authors, all) = (RecordWriter::default(), BTreeMap::new(), Watch::new(Keys::ALL));
+        let (mut records, mut authors, watch_all) = (RecordWriter::default(), BTreeMap::new(), Watch::new(Keys::ALL));
         for (count, position) in (first..end.position).enumerate() {
             let is_full =
                 count >= self.work_limits.scanned_changes || records.bytes.len() >= self.work_limits.reply_bytes;
@@ -234,13 +234,13 @@ impl Store {
                 break;
             }
             let author = self.stamps.authors.row_at(change.stamp.author(), revision);
-            let known = authors.get(&author).copied();
-            let number = records.begin(revision, time, known);
-            if known.is_none() {
+            let known_number = authors.get(&author).copied();
+            let number = records.begin(revision, time, known_number);
+            if known_number.is_none() {
                 authors.insert(author, number);
                 self.stamps.authors.get_row(author).encode(&mut records.bytes);
             }
-            let crate::Pair { key, value, metadata: Metadata { lease, .. } } = self.event(&all, at, change).pair;
+            let crate::Pair { key, value, metadata: Metadata { lease, .. } } = self.event(&watch_all, at, change).pair;
             let change =
                 if change.is_deletion { StreamChange::Delete { key } } else { StreamChange::Put { key, value, lease } };
             change.encode(&mut records.bytes);
@@ -307,10 +307,10 @@ impl Store {
             StreamChange::RaiseRevision => {}
         }
         self.revision = revision;
-        let configured = self.history_bytes;
-        self.history_bytes = if keeps_history { configured } else { 0 };
+        let configured_history_bytes = self.history_bytes;
+        self.history_bytes = if keeps_history { configured_history_bytes } else { 0 };
         self.end_changes(start, revision);
-        self.history_bytes = configured;
+        self.history_bytes = configured_history_bytes;
         Some(())
     }
 }

@@ -60,9 +60,9 @@ where
         (xxh3_64_with_seed(&row, TAG.into()), row.len())
     }
 
-    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress. An empty table is skipped.
-    pub fn capture(&mut self, is_wanted: bool) {
-        self.capture = (is_wanted && !self.rows.is_empty()).then(Capture::begin);
+    /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress. An empty table is skipped.
+    pub fn capture(&mut self, should_start: bool) {
+        self.capture = (should_start && !self.rows.is_empty()).then(Capture::begin);
     }
 
     /// Appends the next row of the snapshot. Returns `None` after the last one.

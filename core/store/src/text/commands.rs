@@ -245,8 +245,7 @@ fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
 }
 
 /// The error for a command that cannot be parsed, with a hint on how to fix it.
-/// `given` is the number of arguments that the command was given.
-fn usage_error(name: &str, given: usize) -> InvalidCommand {
+fn usage_error(name: &str, argument_count: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
         return InvalidCommand(format!("there is no {name:?}; the commands are {}", names.join(", ")));
@@ -255,9 +254,10 @@ fn usage_error(name: &str, given: usize) -> InvalidCommand {
     if expected == 0 {
         return InvalidCommand(format!("{name} takes no words after it"));
     }
-    let hint = if given > expected { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
+    let hint =
+        if argument_count > expected { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
     let words = if expected == 1 { "word" } else { "words" };
-    InvalidCommand(format!("{name} takes {expected} {words}, {}, not {given}; {hint}", verb.arguments))
+    InvalidCommand(format!("{name} takes {expected} {words}, {}, not {argument_count}; {hint}", verb.arguments))
 }
 
 /// Formats and joins the results of several operations. Clears `is_complete` if any result is incomplete.

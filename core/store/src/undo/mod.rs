@@ -2,9 +2,9 @@
 //!
 //! A plan is a list of [`Step`]s in the order of their keys. A [`Planner`] reads a plan from the history, and a
 //! [`Merge`] computes one from another store. An [`Applier`] writes one page of a plan. None of the three has a clock
-//! or a connection: a driver sends the result of their method `request`, and passes the reply back. After a failure or
-//! an unknown outcome, the driver sends the same request again. `ios`, the gateway and the simulator are such drivers,
-//! so they all run the same code.
+//! or a connection: each has a method `request`, whose result a driver sends. The driver passes the reply back. After a
+//! failure or an unknown outcome, the driver sends the same request again. `ios`, the gateway and the simulator are
+//! such drivers, so they all run the same code.
 //!
 //! Each write has the condition that its key has not changed since the plan was made. A write changes its key, so a
 //! repeated or delayed request has no further effect.
@@ -64,7 +64,9 @@ pub(crate) struct Candidate<'a> {
     pub key: &'a [u8],
     pub wanted: Option<Pair<'a>>,
     pub current: Option<Pair<'a>>,
+    /// See [`Step::changed`].
     pub changed: Revision,
+    /// Whether the key has changed again after the changes that are taken back.
     pub has_newer_change: bool,
 }
 

@@ -27,7 +27,7 @@ impl Inputs {
 
     /// Swaps the inputs of the next pending lane into `buffer`, which must be empty, and returns that lane's index.
     pub fn take(&mut self, buffer: &mut Vec<ClientInput>) -> Option<usize> {
-        assert!(buffer.is_empty(), "the previous inputs have been delivered");
+        assert!(buffer.is_empty(), "the buffer still holds undelivered inputs");
         let lane = self.pending_lanes.pop_front()?;
         std::mem::swap(&mut self.by_lane[lane], buffer);
         Some(lane)

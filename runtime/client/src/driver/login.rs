@@ -38,11 +38,11 @@ pub(super) fn has_default() -> bool {
 /// The login request for a connection to `peer`, or `None` without credentials. Fails if the password would cross the
 /// network in plaintext without an opt-in.
 pub(super) fn login_request(
-    own: Option<&Credentials>,
+    client_credentials: Option<&Credentials>,
     has_tls: bool,
     peer: io::Result<SocketAddr>,
 ) -> io::Result<Option<ClientRequest>> {
-    let Some(credentials) = own.or(DEFAULT.get()) else { return Ok(None) };
+    let Some(credentials) = client_credentials.or(DEFAULT.get()) else { return Ok(None) };
     if !has_tls && !IS_PLAINTEXT_ALLOWED.load(Relaxed) && !peer?.ip().to_canonical().is_loopback() {
         return Err(io::Error::other(PASSWORD_NEEDS_TLS));
     }

@@ -156,7 +156,7 @@ pub struct Driver {
     /// No lane has a deadline before this time.
     wake_at: Time,
     /// Number of groups into which the lanes are divided: [`DriverOptions::connections`].
-    connections_max: usize,
+    group_count: usize,
     next_operation: u64,
     next_lane: usize,
     in_flight_max: usize,
@@ -232,7 +232,7 @@ impl Driver {
             connections: Slab::default(),
             ready_connections: Vec::new(),
             connections_to_flush: Vec::new(),
-            connections_max: options.connections,
+            group_count: options.connections,
             next_operation: 0,
             next_lane: 0,
             in_flight_max: options.client.in_flight_max,
@@ -410,11 +410,11 @@ impl Driver {
 
     fn wait(&mut self, limit: Option<Time>, has_results: bool) -> io::Result<()> {
         let is_busy = !self.ready_connections.is_empty() || !self.inputs.is_empty() || has_results;
-        let due = limit.unwrap_or(Time::NEVER).min(self.wake_at);
+        let deadline = limit.unwrap_or(Time::NEVER).min(self.wake_at);
         let timeout = if is_busy {
             Some(Duration::ZERO)
         } else {
-            self.timer.timeout(self.clock.now(), (due < Time::NEVER).then_some(due))
+            self.timer.timeout(self.clock.now(), (deadline < Time::NEVER).then_some(deadline))
         };
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => self.events.clear(),
@@ -554,7 +554,7 @@ impl Driver {
 
     /// Attaches a lane to an existing connection that accepts it. Returns false if there is none.
     fn try_attach_existing(&mut self, lane: usize, endpoint: EndpointId) -> bool {
-        let (group, address) = (lane % self.connections_max, &self.lanes[lane].addresses[endpoint.0]);
+        let (group, address) = (lane % self.group_count, &self.lanes[lane].addresses[endpoint.0]);
         let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
         let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
         connection.lanes.insert(lane, endpoint);
@@ -573,7 +573,7 @@ impl Driver {
         };
         let Lane { addresses, connection_keys, .. } = &mut self.lanes[lane];
         connection_keys[endpoint.0] = Some(key);
-        let (address, group) = (addresses[endpoint.0].clone(), lane % self.connections_max);
+        let (address, group) = (addresses[endpoint.0].clone(), lane % self.group_count);
         self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
     }
 
@@ -656,9 +656,9 @@ impl Driver {
         }
         let SharedConnection { stream, lanes, is_ready, has_unsent, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
-        let mut is_logged_out = false;
+        let mut is_login_rejected = false;
         let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
-            is_logged_out |=
+            is_login_rejected |=
                 matches!(response, ClientResponse::Refused { refusal: Refusal::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
                 for (&lane, &endpoint) in &*lanes {
@@ -683,7 +683,7 @@ impl Driver {
         }
         match read {
             // The credentials were rejected. Drop the connection, so that the next request retries the login.
-            Ok(()) if is_logged_out => _ = self.drop_connection(key),
+            Ok(()) if is_login_rejected => _ = self.drop_connection(key),
             Ok(()) if stream.is_readable() => {
                 *is_ready = true;
                 self.ready_connections.push(key);

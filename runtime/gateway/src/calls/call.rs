@@ -296,8 +296,10 @@ impl Call {
         let must_wait = || {
             let memory = &self.inbox.borrow().memory;
             // Compare with a threshold, not zero: the end-of-request event in the inbox always takes a few bytes.
-            let others = memory.total() - memory.bytes;
-            memory.bytes <= SMALL_REQUEST_BYTES && others > 0 && others + bytes > limits.request_memory_max
+            let bytes_of_others = memory.total() - memory.bytes;
+            memory.bytes <= SMALL_REQUEST_BYTES
+                && bytes_of_others > 0
+                && bytes_of_others + bytes > limits.request_memory_max
         };
         while bytes <= limits.reply_bytes_max && must_wait() && !self.is_within_share() && self.now() < deadline {
             self.sleep(MEMORY_POLL_INTERVAL).await;

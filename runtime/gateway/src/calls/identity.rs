@@ -130,7 +130,7 @@ impl Call {
     pub async fn identify(&self, header: &HeaderValue) -> Result<Caller, Error> {
         let header = header.to_str().unwrap_or_default();
         match strip_scheme(header, "Basic").map(decode_basic) {
-            None => self.redeem(strip_scheme(header, "Bearer").unwrap_or(header)).await,
+            None => self.identify_by_token(strip_scheme(header, "Bearer").unwrap_or(header)).await,
             Some(_) if !self.auth_status().is_enabled => Ok(self.caller.clone()),
             Some(Some(credentials)) => self.log_in(&credentials).await,
             Some(None) => Ok(self.caller.rejected()),
@@ -156,20 +156,21 @@ impl Call {
         if Caller::check_user(name).is_err() {
             return Ok(None);
         }
-        let mut refuted = None;
-        for is_recent in attempts {
-            let (hash, version) = match self.read_as_member(AuthRequest::PasswordOf { name }, *is_recent).await? {
+        let mut last_tried_version = None;
+        for is_linearizable in attempts {
+            let (hash, version) = match self.read_as_member(AuthRequest::PasswordOf { name }, *is_linearizable).await? {
                 Ok(AuthReply::Password { hash, version }) => (hash, version),
                 _ if !self.auth_status().is_enabled => continue,
                 _ => (None, 0),
             };
-            let is_new = refuted.replace(version) != Some(version);
+            // A second read that finds the same password version needs no second hash.
+            let is_new_version = last_tried_version.replace(version) != Some(version);
             let job = PasswordJob::Verify { password: password.clone(), hash };
-            if is_new && self.run_job(Tenant::of_user(name), job).await?.is_some() {
+            if is_new_version && self.run_job(Tenant::of_user(name), job).await?.is_some() {
                 return Ok(Some(version));
             }
         }
-        if refuted.is_some() {
+        if last_tried_version.is_some() {
             // Do not log the user name: people sometimes type their password in its place.
             tracing::warn!(target: "audit", caller = %self.caller, "a login has failed");
         }
@@ -192,8 +193,9 @@ impl Call {
         let caller = self.caller_as(Some((&credentials.user, version)));
         // This read makes the login count against the user's rate limit. The write below does not count, because the
         // member sends it under its own identity.
-        let counted = self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
-        counted.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
+        let rate_check =
+            self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
+        rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
         let request =
             AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
@@ -207,7 +209,7 @@ impl Call {
     }
 
     /// Resolves a token to a caller, and renews the token once about half of its TTL has passed.
-    async fn redeem(&self, token: &str) -> Result<Caller, Error> {
+    async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
         let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
         let hash: TokenHash = Sha256::digest(secret).into();
@@ -259,10 +261,14 @@ impl Call {
     async fn read_as_member(
         &self,
         request: AuthRequest<'_>,
-        is_recent: bool,
+        is_linearizable: bool,
     ) -> Result<Result<AuthReply, AuthError>, Error> {
         let (member, read) = (self.as_member(), request.to_bytes());
-        auth_reply(&if is_recent { member.read_recent(read).await? } else { member.execute(STALE, read).await?.1 })
+        auth_reply(&if is_linearizable {
+            member.read_recent(read).await?
+        } else {
+            member.execute(STALE, read).await?.1
+        })
     }
 
     /// A handle to this call that sends requests with the member's own identity.

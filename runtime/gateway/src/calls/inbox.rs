@@ -53,7 +53,7 @@ pub(super) enum Completion {
     Node(ClientResponse),
     /// The result of a readiness check.
     Readiness(bool),
-    /// The hash of a password, or `None` if it does not match.
+    /// The hash of a password, or `None` if the password is wrong.
     Password(Result<Option<String>, Error>),
 }
 

@@ -26,8 +26,9 @@ pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
 pub(super) struct LongReplies {
+    /// The number of permits that each tenant holds.
     granted: Shares,
-    /// Has no empty set.
+    /// The calls that wait for a permit, by tenant. No set is empty.
     waiting: BTreeMap<Tenant, BTreeSet<CallId>>,
 }
 

@@ -212,8 +212,8 @@ impl Calls {
 
     fn next_ready(&mut self) -> Option<CallId> {
         while self.ready.is_empty() {
-            let checked = self.shared.borrow_mut().passwords.done.pop_front();
-            if let Some((request, result)) = checked {
+            let password_result = self.shared.borrow_mut().passwords.done.pop_front();
+            if let Some((request, result)) = password_result {
                 self.complete(request, Completion::Password(result));
                 continue;
             }
@@ -310,7 +310,7 @@ impl Calls {
         let is_write = request.execution_mode == ExecutionMode::Write;
         let (recipient, request) = if is_write && self.is_auth_enabled() && request.caller.borrowed().user().is_none() {
             let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), AuthRequest::Status.to_bytes());
-            (Recipient::Stranger(id), StoreRequest { execution_mode, payload, ..request })
+            (Recipient::UnauthenticatedWrite(id), StoreRequest { execution_mode, payload, ..request })
         } else {
             (Recipient::Driver(id), request)
         };
@@ -360,7 +360,7 @@ impl Calls {
             (Some(Recipient::Driver(id)), Completion::Store(outcome)) => {
                 shared.outputs.push(CallOutput::Executed(id, outcome));
             }
-            (Some(Recipient::Stranger(id)), Completion::Store(outcome)) => {
+            (Some(Recipient::UnauthenticatedWrite(id)), Completion::Store(outcome)) => {
                 // If the read was not denied, authentication has just been turned off, and a retry will succeed.
                 let why =
                     if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Refusal::NotReady) };

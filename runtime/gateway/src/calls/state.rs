@@ -41,7 +41,7 @@ pub(super) enum Recipient {
     Driver(HttpRequestId),
     /// Like `Driver`, for an unauthenticated write. The gateway has sent a read in its place, only to obtain the
     /// denial.
-    Stranger(HttpRequestId),
+    UnauthenticatedWrite(HttpRequestId),
     Compactor,
 }
 

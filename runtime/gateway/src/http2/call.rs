@@ -119,13 +119,13 @@ impl Stream {
     fn end_messages(&mut self, stream: u32, events: &mut Vec<Event>) {
         if self.buffer.is_empty() {
             events.push(Event::End { stream });
-        } else if !self.has_compressed() {
+        } else if !self.needs_decompression() {
             self.cancel(stream, error::INCOMPLETE_MESSAGE, events);
         }
     }
 
     /// Whether a message waits for [`Stream::decompress`].
-    pub fn has_compressed(&self) -> bool {
+    pub fn needs_decompression(&self) -> bool {
         grpc::is_compressed(&self.buffer)
             && self
                 .message_length(&self.buffer)

@@ -81,7 +81,7 @@ pub(crate) struct Http2Connection {
     has_resets: bool,
     /// Time of the last progress: a call began, a message arrived, or a part of a reply was sent.
     last_progress_at: Time,
-    /// The connection has no call, or has one that is blocked on its client.
+    /// Whether the idle timeout applies: the connection has no stream, or a stream that is blocked on its client.
     is_idle: bool,
     /// When `GOAWAY` was sent because of the idle timeout.
     retired_at: Option<Time>,
@@ -283,13 +283,13 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn has_compressed(&self) -> bool {
-        self.calls.values().any(call::Stream::has_compressed)
+    fn needs_decompression(&self) -> bool {
+        self.calls.values().any(call::Stream::needs_decompression)
     }
 
     fn decompress(&mut self, budget: &mut usize, events: &mut Vec<Event>) {
         for (number, stream) in &mut self.calls {
-            if *budget > 0 && stream.has_compressed() {
+            if *budget > 0 && stream.needs_decompression() {
                 *budget = budget.saturating_sub(stream.decompress(*number, events));
             }
         }

@@ -46,7 +46,7 @@ pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthD
 
 pub async fn status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Error> {
     let (header, reply) = match call.auth_status() {
-        unused @ AuthStatus { revision: 0, .. } => (call.local_header(), AuthReply::Status(unused)),
+        initial_status @ AuthStatus { revision: 0, .. } => (call.local_header(), AuthReply::Status(initial_status)),
         _ => execute(call, AuthRequest::Status).await?,
     };
     let AuthReply::Status(status) = reply else { return Err(error::UNEXPECTED_REPLY) };
@@ -143,12 +143,15 @@ pub async fn grant_permission(
 
 pub async fn revoke_permission(
     call: &Call,
-    it: pb::AuthRoleRevokePermissionRequest,
+    request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, Error> {
     Ok(pb::AuthRoleRevokePermissionResponse {
-        header: execute(call, AuthRequest::RevokePermission { role: &it.role, key: &it.key, end: &it.range_end })
-            .await?
-            .0,
+        header: execute(
+            call,
+            AuthRequest::RevokePermission { role: &request.role, key: &request.key, end: &request.range_end },
+        )
+        .await?
+        .0,
     })
 }
 
@@ -156,25 +159,28 @@ pub async fn enable(call: &Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEna
     Ok(pb::AuthEnableResponse { header: execute(call, AuthRequest::Enable).await?.0 })
 }
 
-pub async fn delete_user(call: &Call, it: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse, Error> {
-    Ok(pb::AuthUserDeleteResponse { header: execute(call, AuthRequest::DeleteUser { name: &it.name }).await?.0 })
+pub async fn delete_user(call: &Call, request: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse, Error> {
+    Ok(pb::AuthUserDeleteResponse { header: execute(call, AuthRequest::DeleteUser { name: &request.name }).await?.0 })
 }
 
-pub async fn grant_role(call: &Call, it: pb::AuthUserGrantRoleRequest) -> Result<pb::AuthUserGrantRoleResponse, Error> {
+pub async fn grant_role(
+    call: &Call,
+    request: pb::AuthUserGrantRoleRequest,
+) -> Result<pb::AuthUserGrantRoleResponse, Error> {
     Ok(pb::AuthUserGrantRoleResponse {
-        header: execute(call, AuthRequest::GrantRole { user: &it.user, role: &it.role }).await?.0,
+        header: execute(call, AuthRequest::GrantRole { user: &request.user, role: &request.role }).await?.0,
     })
 }
 
 pub async fn revoke_role(
     call: &Call,
-    it: pb::AuthUserRevokeRoleRequest,
+    request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, Error> {
     Ok(pb::AuthUserRevokeRoleResponse {
-        header: execute(call, AuthRequest::RevokeRole { user: &it.name, role: &it.role }).await?.0,
+        header: execute(call, AuthRequest::RevokeRole { user: &request.name, role: &request.role }).await?.0,
     })
 }
 
-pub async fn delete_role(call: &Call, it: pb::AuthRoleDeleteRequest) -> Result<pb::AuthRoleDeleteResponse, Error> {
-    Ok(pb::AuthRoleDeleteResponse { header: execute(call, AuthRequest::DeleteRole { name: &it.role }).await?.0 })
+pub async fn delete_role(call: &Call, request: pb::AuthRoleDeleteRequest) -> Result<pb::AuthRoleDeleteResponse, Error> {
+    Ok(pb::AuthRoleDeleteResponse { header: execute(call, AuthRequest::DeleteRole { name: &request.role }).await?.0 })
 }

@@ -17,16 +17,20 @@ const DEFAULT_VALUE_LEN: u32 = 4096;
 
 const READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
-pub async fn list(call: &Call, asked: HistoryRequest) -> Result<HistoryResponse, Error> {
+pub async fn list(call: &Call, arguments: HistoryRequest) -> Result<HistoryResponse, Error> {
     let mut range_end = Vec::new();
     let query = ChangeQuery {
-        keys: if asked.prefix { Keys::with_prefix(&asked.key, b"", &mut range_end) } else { Keys::One(&asked.key) },
+        keys: if arguments.prefix {
+            Keys::with_prefix(&arguments.key, b"", &mut range_end)
+        } else {
+            Keys::One(&arguments.key)
+        },
         first: Revision(0),
-        last: Revision(asked.before_revision.wrapping_sub(1)),
+        last: Revision(arguments.before_revision.wrapping_sub(1)),
         newest_first: true,
-        cursor: Some(asked.cursor).filter(|cursor| *cursor > 0),
-        limit: if asked.limit == 0 { DEFAULT_PAGE } else { asked.limit.min(PAGE_MAX) },
-        value_bytes: if asked.value_bytes == 0 { DEFAULT_VALUE_LEN } else { asked.value_bytes },
+        cursor: Some(arguments.cursor).filter(|cursor| *cursor > 0),
+        limit: if arguments.limit == 0 { DEFAULT_PAGE } else { arguments.limit.min(PAGE_MAX) },
+        value_bytes: if arguments.value_bytes == 0 { DEFAULT_VALUE_LEN } else { arguments.value_bytes },
         previous: true,
     };
     let (revision, reply) = call.execute(READ, request(Operation::Changes(query))).await?;
@@ -41,8 +45,8 @@ pub async fn list(call: &Call, asked: HistoryRequest) -> Result<HistoryResponse,
     })
 }
 
-pub async fn revision(call: &Call, asked: RevisionRequest) -> Result<RevisionResponse, Error> {
-    let time = UnixTime(asked.time_ms.max(0).cast_unsigned());
+pub async fn revision(call: &Call, arguments: RevisionRequest) -> Result<RevisionResponse, Error> {
+    let time = UnixTime(arguments.time_ms.max(0).cast_unsigned());
     let (_, reply) = call.execute(READ, request(Operation::RevisionAt { time })).await?;
     let OperationResult::Number(revision) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(RevisionResponse { revision: revision.cast_unsigned() })

@@ -61,18 +61,18 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
     Ok(LocksResponse { locks, ..Default::default() })
 }
 
-fn participant(it: Participant<'_>) -> LockParticipant {
+fn participant(entry: Participant<'_>) -> LockParticipant {
     LockParticipant {
-        key: Bytes::copy_from_slice(it.key),
-        lease: it.lease.0.cast_signed(),
-        token: it.token.0.cast_signed(),
-        host: it.host.unwrap_or_default(),
-        process: it.process.unwrap_or_default().into(),
-        program: it.program.unwrap_or_default(),
-        user: it.owner.user().unwrap_or_default().to_owned(),
-        value: Bytes::copy_from_slice(it.value),
-        time_ms: it.since.0.cast_signed(),
-        author: author(it.owner),
+        key: Bytes::copy_from_slice(entry.key),
+        lease: entry.lease.0.cast_signed(),
+        token: entry.token.0.cast_signed(),
+        host: entry.host.unwrap_or_default(),
+        process: entry.process.unwrap_or_default().into(),
+        program: entry.program.unwrap_or_default(),
+        user: entry.owner.user().unwrap_or_default().to_owned(),
+        value: Bytes::copy_from_slice(entry.value),
+        time_ms: entry.since.0.cast_signed(),
+        author: author(entry.owner),
     }
 }
 

@@ -63,7 +63,9 @@ async fn execute(
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);
     let mut snapshot = Snapshot::at(Revision(revision.0 - u64::from(has_changes)));
     for (position, (request, response)) in executed.into_iter().enumerate() {
-        partial.unread.extend(removed_read(request).map(|range| (position, Unread { range, snapshot, begun: None })));
+        partial
+            .unread
+            .extend(removed_read(request).map(|range| (position, Unread { range, snapshot, first_read: None })));
         snapshot.changes += changes_of(response);
     }
     Ok((revision, partial, permit))

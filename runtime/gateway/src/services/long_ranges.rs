@@ -42,7 +42,7 @@ enum Source {
     /// The first key and the number of pairs of each unread page, and how many pairs the `limit` still allows.
     Descending {
         pages: Vec<(Bytes, usize)>,
-        allowed: usize,
+        limit_left: usize,
     },
     Sorted {
         pairs: Rc<Vec<KeyValue>>,
@@ -52,22 +52,22 @@ enum Source {
 }
 
 impl Pages {
-    /// `begun` holds the first page, if it was already read at `snapshot`.
+    /// `first_read` holds the first page, if it was already read at `snapshot`.
     pub async fn open(
         call: &Call,
         request: RangeRequest,
         snapshot: Snapshot,
-        begun: Option<PartialRange>,
+        first_read: Option<PartialRange>,
     ) -> Result<Self, Error> {
         let order = if request.count_only { Order::default() } else { ranges::order(&request) };
         if order == Order::default() {
-            let begun = begun.filter(|begun| begun.strategy == ReadStrategy::Paged);
-            let scan = begun.unwrap_or_else(|| PartialRange::unread(&request, ReadStrategy::Paged));
+            let first_read = first_read.filter(|first_read| first_read.strategy == ReadStrategy::Paged);
+            let scan = first_read.unwrap_or_else(|| PartialRange::unread(&request, ReadStrategy::Paged));
             return Ok(Self { request, snapshot, scan, source: Source::Ascending });
         }
-        drop(begun);
-        let is_short = ranges::truncates_before_sort(&request);
-        let strategy = if is_short { ReadStrategy::Paged } else { ReadStrategy::SortInGateway };
+        drop(first_read);
+        let truncates_first = ranges::truncates_before_sort(&request);
+        let strategy = if truncates_first { ReadStrategy::Paged } else { ReadStrategy::SortInGateway };
         let mut scan = PartialRange::unread(&request, strategy);
         let source = if order.by == SortBy::Key {
             let mut pages = Vec::new();
@@ -76,11 +76,18 @@ impl Pages {
                 call.charge_reply(size_of::<(Bytes, usize)>() + first.key.len())?;
                 pages.push((Bytes::copy_from_slice(&first.key), pairs.len()));
             }
-            Source::Descending { pages, allowed: if request.limit > 0 { request.limit as usize } else { usize::MAX } }
+            Source::Descending {
+                pages,
+                limit_left: if request.limit > 0 { request.limit as usize } else { usize::MAX },
+            }
         } else {
             let needs_values = !request.keys_only && order.by != SortBy::Value;
-            let keys = RangeRequest { keys_only: request.keys_only || needs_values, ..request.clone() };
-            Source::Sorted { pairs: Rc::new(scan.read_sorted(call, &keys, snapshot).await?), position: 0, needs_values }
+            let scan_request = RangeRequest { keys_only: request.keys_only || needs_values, ..request.clone() };
+            Source::Sorted {
+                pairs: Rc::new(scan.read_sorted(call, &scan_request, snapshot).await?),
+                position: 0,
+                needs_values,
+            }
         };
         Ok(Self { request, snapshot, scan, source })
     }
@@ -90,8 +97,8 @@ impl Pages {
         let Self { request, snapshot, scan, source } = self;
         match source {
             Source::Ascending => scan.next_page(call, request, *snapshot).await,
-            Source::Descending { pages, allowed } => {
-                let Some((key, count)) = pages.pop().filter(|_| *allowed > 0) else { return Ok(None) };
+            Source::Descending { pages, limit_left } => {
+                let Some((key, count)) = pages.pop().filter(|_| *limit_left > 0) else { return Ok(None) };
                 // The store may end its page earlier than in the first pass, because its scan also visits the keys that
                 // were created since then.
                 let page = RangeRequest { key, limit: count as i64, sort_order: 0, ..request.clone() };
@@ -100,8 +107,8 @@ impl Pages {
                     pairs.extend(scan.next_page(call, &page, *snapshot).await?.ok_or(error::UNEXPECTED_REPLY)?);
                 }
                 pairs.reverse();
-                pairs.truncate(*allowed);
-                *allowed -= pairs.len();
+                pairs.truncate(*limit_left);
+                *limit_left -= pairs.len();
                 Ok(Some(pairs))
             }
             Source::Sorted { pairs, position, needs_values } => {

@@ -57,7 +57,7 @@ impl ReadStrategy {
         Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
     }
 
-    fn counts_at_once(self, request: &RangeRequest) -> bool {
+    fn counts_in_first_request(self, request: &RangeRequest) -> bool {
         self != Self::SortInGateway && needs_count(request)
     }
 
@@ -84,7 +84,7 @@ pub(super) fn read_mode(is_serializable: bool) -> ExecutionMode {
 /// Appends the operations for a request: one, or two if the keys also have to be counted.
 pub(super) fn encode_operations(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
     Operation::Range(range(request, strategy, 0)).encode(out);
-    if strategy.counts_at_once(request) {
+    if strategy.counts_in_first_request(request) {
         Operation::Range(count_range(request)).encode(out);
     }
 }
@@ -206,7 +206,7 @@ pub(super) fn decode_results<'a>(
 ) -> Result<PartialRange, Error> {
     let mut partial = PartialRange::unread(request, strategy);
     partial.add_page(request, reply, &expect_found(results.next())?);
-    if strategy.counts_at_once(request) {
+    if strategy.counts_in_first_request(request) {
         partial.add_count(reply, &expect_found(results.next())?);
     }
     Ok(partial)

@@ -273,7 +273,7 @@ pub(super) struct Unread {
     pub range: RangeRequest,
     pub snapshot: Snapshot,
     /// The first page, if it was read already.
-    pub begun: Option<PartialRange>,
+    pub first_read: Option<PartialRange>,
 }
 
 /// A transaction response in which some key-value pairs remain to be read.
@@ -317,7 +317,7 @@ impl Decoder<'_> {
                         Response::ResponseRange(partial.finish(range))
                     } else {
                         let (range, snapshot) = (range.clone(), Snapshot::at(self.revision));
-                        self.unread.push_back((self.position, Unread { range, snapshot, begun: Some(partial) }));
+                        self.unread.push_back((self.position, Unread { range, snapshot, first_read: Some(partial) }));
                         Response::ResponseRange(Default::default())
                     }
                 }
@@ -389,7 +389,7 @@ pub(super) async fn long_operation(
     unread: Option<Unread>,
 ) -> Result<LongMessage, Error> {
     let pages = match unread {
-        Some(Unread { range, snapshot, begun }) => Some(Pages::open(call, range, snapshot, begun).await?),
+        Some(Unread { range, snapshot, first_read }) => Some(Pages::open(call, range, snapshot, first_read).await?),
         None => None,
     };
     // The tags are the field numbers of `prev_kv` and `prev_kvs`.

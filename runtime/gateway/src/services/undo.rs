@@ -50,12 +50,14 @@ fn revision(number: i64) -> Result<Revision, Error> {
 }
 
 async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<UndoResponse, Error> {
-    let (end, mut counts, mut steps, mut written) = (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
-    while planner.cursor().is_some() && call.now() < end {
-        let page = read_page(call, &mut planner, end).await?;
+    let (deadline, mut counts, mut steps, mut last_write) =
+        (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
+    while planner.cursor().is_some() && call.now() < deadline {
+        let page = read_page(call, &mut planner, deadline).await?;
         // A short undo request can cause large writes, so the call must reserve memory for them as for a large request.
-        let held = if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
-        call.hold(held)?;
+        let reserved_bytes =
+            if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
+        call.hold(reserved_bytes)?;
         let mut applier = Applier::new(&page);
         while !is_dry_run && let Some((access, request)) = applier.request() {
             match call.execute(access.into(), request).await {
@@ -68,13 +70,13 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
             counts.add(step.action);
             let number = if step.action.writes() { counts.written() } else { counts.left_alone() };
             if number <= LISTED_STEPS_MAX {
-                let step = listed(step);
+                let step = listed_step(step);
                 call.charge_memory(step.key.len() + step.value.len());
                 steps.push(step);
             }
         }
-        written = applier.revision().or(written);
-        call.release_hold(held);
+        last_write = applier.revision().or(last_write);
+        call.release_hold(reserved_bytes);
         call.release_memory(page.len());
     }
     Ok(UndoResponse {
@@ -84,7 +86,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         leased: counts.leased.cast_signed(),
         too_large: counts.too_large.cast_signed(),
         steps,
-        revision: written.unwrap_or_default().0.cast_signed(),
+        revision: last_write.unwrap_or_default().0.cast_signed(),
         last_revision: planner.scope().last.0.cast_signed(),
         more: planner.cursor().is_some(),
         cursor: Bytes::copy_from_slice(planner.cursor().unwrap_or_default()),
@@ -92,9 +94,9 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
 }
 
 /// Reads steps until they fill a batch, and charges their memory to the call.
-async fn read_page(call: &Call, planner: &mut Planner, end: Time) -> Result<Bytes, Error> {
+async fn read_page(call: &Call, planner: &mut Planner, deadline: Time) -> Result<Bytes, Error> {
     let mut page = Vec::new();
-    while let Some(request) = planner.request().filter(|_| page.len() < BATCH_BYTES_MAX && call.now() < end) {
+    while let Some(request) = planner.request().filter(|_| page.len() < BATCH_BYTES_MAX && call.now() < deadline) {
         let (revision, reply) = call.execute(Access::Read.into(), request).await?;
         let steps = planner.on_reply(revision, &reply)?;
         call.charge_reply(steps.len())?;
@@ -103,14 +105,14 @@ async fn read_page(call: &Call, planner: &mut Planner, end: Time) -> Result<Byte
     Ok(page.into())
 }
 
-fn listed(Step { key, action, wanted, .. }: Step<'_>) -> UndoStep {
-    let start = |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(LISTED_BYTES_MAX)]);
+fn listed_step(Step { key, action, wanted, .. }: Step<'_>) -> UndoStep {
+    let truncated = |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(LISTED_BYTES_MAX)]);
     let value = wanted.map_or(&b""[..], |content| content.value);
     UndoStep {
-        key: start(key),
+        key: truncated(key),
         action: action.name().to_owned(),
         why: action.obstacle().unwrap_or_default().to_owned(),
-        value: start(value),
+        value: truncated(value),
         size: value.len() as i64,
     }
 }

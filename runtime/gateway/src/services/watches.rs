@@ -72,7 +72,7 @@ struct WatchStream<'c> {
     watches: BTreeMap<i64, StreamWatch>,
     id_by_tag: BTreeMap<RequestId, i64>,
     /// The start revision and the id of each watch.
-    starts: BTreeSet<(Revision, i64)>,
+    start_revisions: BTreeSet<(Revision, i64)>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended_watches: BTreeSet<i64>,
     /// Where the search for the next automatically assigned watch id starts.
@@ -98,7 +98,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         call,
         watches: BTreeMap::new(),
         id_by_tag: BTreeMap::new(),
-        starts: BTreeSet::new(),
+        start_revisions: BTreeSet::new(),
         ended_watches: BTreeSet::new(),
         next_auto_id: 0,
         cached_revision: Revision(0),
@@ -204,7 +204,7 @@ impl WatchStream<'_> {
         };
         self.call.charge_memory(watch.memory());
         self.watches.insert(id, watch);
-        self.starts.insert((start, id));
+        self.start_revisions.insert((start, id));
         self.open(id);
         self.add_to_progress_request(id);
         if create.progress_notify {
@@ -254,7 +254,7 @@ impl WatchStream<'_> {
     fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
         self.call.release_memory(watch.memory());
-        self.starts.remove(&(watch.start_revision, id));
+        self.start_revisions.remove(&(watch.start_revision, id));
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
             self.id_by_tag.remove(&tag);
@@ -389,7 +389,7 @@ impl WatchStream<'_> {
         let revision = self.call.with_member(|member| member.status.revision);
         // A client may send thousands of requests at once, so a repeated one must not visit the watches.
         let is_repeated = self.pending_progress.is_some() && self.requested_revision == revision;
-        if is_repeated || self.starts.last().is_some_and(|(start, _)| *start > revision.next()) {
+        if is_repeated || self.start_revisions.last().is_some_and(|(start, _)| *start > revision.next()) {
             return;
         }
         self.requested_revision = revision;

@@ -65,14 +65,14 @@ pub(crate) struct Sessions {
     outbox: Outbox,
     /// The tenant and the size of each large request that has no outcome yet. The sessions count this memory, because a
     /// request stays in its session after its call is cancelled.
-    large: BTreeMap<RequestId, (Tenant, usize)>,
+    large_requests: BTreeMap<RequestId, (Tenant, usize)>,
     large_bytes: Shares,
 }
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        let (pool, uses, outbox, large, large_bytes) = Default::default();
-        Self { pool, uses, limits, reached_limits, seed, outbox, large, large_bytes }
+        let (pool, uses, outbox, large_requests, large_bytes) = Default::default();
+        Self { pool, uses, limits, reached_limits, seed, outbox, large_requests, large_bytes }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -104,10 +104,10 @@ impl Sessions {
         let tenant = caller.borrowed().tenant();
         if payload.len() > SMALL_REQUEST_BYTES {
             if !self.large_bytes.has_room(tenant, self.limits.request_memory_max) {
-                let why = WhyNotDone::QueueFull { limit: self.large.len() };
+                let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
                 return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
             }
-            self.large.insert(id, (tenant, payload.len()));
+            self.large_requests.insert(id, (tenant, payload.len()));
             self.large_bytes.add(tenant, payload.len());
         }
         let Some(index) = self.choose(tenant, is_urgent) else {
@@ -135,15 +135,18 @@ impl Sessions {
     /// that a light load uses few sessions.
     fn choose(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
         let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
-        let is_own = |index: &usize| self.uses[*index] == (tenant, is_urgent);
-        let takes_more = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
+        let has_same_tenant_and_urgency = |index: &usize| self.uses[*index] == (tenant, is_urgent);
+        let accepts_request = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
         let first = if is_urgent { URGENT_SESSION } else { URGENT_SESSION + 1 };
-        let open = first..self.pool.len().max(first);
-        let found = open.clone().filter(is_own).find(takes_more);
-        found.or_else(|| open.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
-            let (own, total) = (open.clone().filter(is_own).count(), open.end.saturating_sub(1));
+        let candidates = first..self.pool.len().max(first);
+        let found = candidates.clone().filter(has_same_tenant_and_urgency).find(accepts_request);
+        found.or_else(|| candidates.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
+            let (tenant_sessions, total) =
+                (candidates.clone().filter(has_same_tenant_and_urgency).count(), candidates.end.saturating_sub(1));
             // With more tenants than sessions, some tenants have to share a session.
-            has_room(own, total, self.limits.sessions_max).then_some(open.end).or_else(|| open.clone().find(takes_more))
+            has_room(tenant_sessions, total, self.limits.sessions_max)
+                .then_some(candidates.end)
+                .or_else(|| candidates.clone().find(accepts_request))
         })
     }
 
@@ -180,7 +183,7 @@ impl Sessions {
 
     pub fn next_outcome(&mut self) -> Option<(RequestId, Outcome)> {
         let (id, outcome) = self.outbox.outcomes.pop_front()?;
-        if let Some((tenant, bytes)) = self.large.remove(&id) {
+        if let Some((tenant, bytes)) = self.large_requests.remove(&id) {
             self.large_bytes.subtract(tenant, bytes);
         }
         Some((id, outcome))

@@ -148,9 +148,9 @@ fn ranges_in_nested_transactions_respect_backpressure() {
     let mut call = start_unread(&mut world, "/etcdserverpb.KV/Txn", &request);
     put(&mut world, "k07", 1);
     let response: TxnResponse = call.next(&mut world).unwrap();
-    let Some(Response::ResponseTxn(inner)) = &response.responses[0].response else { panic!("it is nested") };
+    let Some(Response::ResponseTxn(inner)) = &response.responses[0].response else { panic!("not a transaction") };
     let shapes = [&inner.responses[0], &inner.responses[1], &response.responses[1]].map(|operation| {
-        let Some(Response::ResponseRange(range)) = &operation.response else { panic!("it is a range") };
+        let Some(Response::ResponseRange(range)) = &operation.response else { panic!("not a range") };
         (range.kvs.iter().map(|pair| pair.value.len()).sum::<usize>(), range.more, range.count)
     });
     assert_eq!(shapes, [(0, false, 8), (8 * MIB, false, 8), (5 * MIB, true, 8)]);

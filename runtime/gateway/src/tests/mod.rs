@@ -49,7 +49,7 @@ struct OpenWatch {
     payload: Bytes,
     next: EventCursor,
     /// The watch was just opened or got credit, so the node responds even if there are no events.
-    has_credit: bool,
+    is_response_due: bool,
 }
 
 struct World {
@@ -224,11 +224,11 @@ impl World {
                 ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
-                self.watches.insert(tag, OpenWatch { connection, payload, next: from.into(), has_credit: true });
+                self.watches.insert(tag, OpenWatch { connection, payload, next: from.into(), is_response_due: true });
                 return;
             }
             ClientRequest { tag, body: Body::WatchCredit { .. }, .. } => match self.watches.get_mut(&tag) {
-                Some(watch) => return watch.has_credit = true,
+                Some(watch) => return watch.is_response_due = true,
                 None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
             },
             ClientRequest { tag, body: Body::Unwatch, .. } => {
@@ -312,7 +312,7 @@ impl World {
         for (tag, watch) in self.watches.iter_mut().filter(|(_, watch)| !self.paused.contains(&watch.connection)) {
             let (from, mut events) = (watch.next, Vec::new());
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
-            if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.has_credit) {
+            if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.is_response_due) {
                 let (from, next, payload) = (from.revision, watch.next.revision, events.into());
                 self.gateway.node_responded(
                     self.now,

@@ -80,7 +80,7 @@ fn an_unknown_outcome_is_reported_as_a_timeout() {
 fn clients_that_require_a_leader_get_an_error_without_one() {
     let mut world = World::new();
     let watch = "/etcdserverpb.Watch/Watch";
-    let mut running = world.open(watch, &[("hasleader", "true")]);
+    let mut requires_leader = world.open(watch, &[("hasleader", "true")]);
     let mut tolerant = world.open(watch, &[]);
     world.run();
     world.leader = None;
@@ -90,9 +90,9 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
     assert_eq!(refused.failure(), no_leader);
     world.wait(Span::secs(2));
-    assert_eq!((running.next::<StatusResponse>(&mut world), running.failure()), (None, None));
+    assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, None));
     world.wait(Span::secs(2));
-    assert_eq!((running.next::<StatusResponse>(&mut world), running.failure()), (None, no_leader));
+    assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, no_leader));
     assert_eq!((tolerant.next::<StatusResponse>(&mut world), tolerant.failure()), (None, None));
 }
 
@@ -325,7 +325,9 @@ fn floods_of_resets_and_of_continuation_frames_close_the_connection() {
     let open_and_reset = |stream| [frame(1, 4, stream, headers), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
     let resets = |count: u32| (0..count).flat_map(|number| open_and_reset(2 * number + 1)).collect::<Vec<u8>>();
     let continuations = |count| [frame(1, 0, 1, headers), frame(9, 0, 1, b"\0\x01a\x01b").repeat(count)].concat();
-    for (frames, closed) in [(resets(10), 0), (resets(10_000), 1), (continuations(2), 0), (continuations(10_000), 1)] {
+    for (frames, closed_count) in
+        [(resets(10), 0), (resets(10_000), 1), (continuations(2), 0), (continuations(10_000), 1)]
+    {
         let mut world = World::new();
         world.gateway.connect(ConnectionId(8));
         world.gateway.receive(
@@ -333,7 +335,7 @@ fn floods_of_resets_and_of_continuation_frames_close_the_connection() {
             &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..], &frames].concat(),
         );
         world.gateway.turn(world.now, world.member());
-        assert_eq!(world.gateway.take_closed().len(), closed, "{} bytes", frames.len());
+        assert_eq!(world.gateway.take_closed().len(), closed_count, "{} bytes", frames.len());
         assert_eq!(world.put("a", "1"), 2);
     }
 }

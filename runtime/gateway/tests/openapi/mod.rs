@@ -36,7 +36,7 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     rules.map(path).filter(|path| !path.is_empty()).collect()
 }
 
-fn operation(method: &MethodDescriptor, alias: usize, schemas: &mut Schemas) -> Value {
+fn operation(method: &MethodDescriptor, path_number: usize, schemas: &mut Schemas) -> Value {
     let content = |schema| json!({"application/json": {"schema": schema}});
     let (request, reply) = (message(&method.input(), schemas), message(&method.output(), schemas));
     let (description, reply, error) = if method.is_server_streaming() {
@@ -45,7 +45,7 @@ fn operation(method: &MethodDescriptor, alias: usize, schemas: &mut Schemas) -> 
     } else {
         ("Done.", reply, "Error")
     };
-    let suffix = if alias == 0 { String::new() } else { format!(".{alias}") };
+    let suffix = if path_number == 0 { String::new() } else { format!(".{path_number}") };
     let operation = json!({
         "operationId": format!("{}{suffix}", method.full_name()),
         "tags": [method.parent_service().full_name()],

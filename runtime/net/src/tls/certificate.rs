@@ -71,9 +71,11 @@ pub(super) struct Serial {
 /// own file is trusted, and an outdated list is safer than none.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
     let [signed_part, _, _] = fields(list)?[..] else { return None };
-    let all = elements(signed_part.content)?;
-    let has_version = all.first()?.encoded[0] != SEQUENCE;
-    let [_algorithm, issuer, this_update, ref rest @ ..] = all[usize::from(has_version)..] else { return None };
+    let signed_fields = elements(signed_part.content)?;
+    let has_version = signed_fields.first()?.encoded[0] != SEQUENCE;
+    let [_algorithm, issuer, this_update, ref rest @ ..] = signed_fields[usize::from(has_version)..] else {
+        return None;
+    };
     unix_seconds(this_update)?;
     let entries = rest.iter().find(|field| field.encoded[0] == SEQUENCE).map_or(&[][..], |field| field.content);
     let serial = |entry: Element<'_>| {

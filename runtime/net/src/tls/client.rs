@@ -52,9 +52,9 @@ impl ClientTls {
         Self::load(ca.as_ref(), Some((certificate.as_ref(), key.as_ref())))
     }
 
-    fn load(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, TlsFileError> {
-        let loaded = Mutex::new((Arc::new(client_config(ca, own, NATIVE_ALPN)?), Clock::default().now()));
-        let certificate_and_key = own.map(|(certificate, key)| (certificate.to_owned(), key.to_owned()));
+    fn load(ca: &Path, identity_paths: Option<(&Path, &Path)>) -> Result<Self, TlsFileError> {
+        let loaded = Mutex::new((Arc::new(client_config(ca, identity_paths, NATIVE_ALPN)?), Clock::default().now()));
+        let certificate_and_key = identity_paths.map(|(certificate, key)| (certificate.to_owned(), key.to_owned()));
         Ok(Self(Arc::new(ClientFiles { ca: ca.to_owned(), certificate_and_key, loaded })))
     }
 
@@ -65,8 +65,8 @@ impl ClientTls {
         let now = Clock::default().now();
         if now.since(*read_at) >= READ_INTERVAL {
             *read_at = now;
-            let own = certificate_and_key.as_ref().map(|(certificate, key)| (&**certificate, &**key));
-            match client_config(ca, own, NATIVE_ALPN) {
+            let identity_paths = certificate_and_key.as_ref().map(|(certificate, key)| (&**certificate, &**key));
+            match client_config(ca, identity_paths, NATIVE_ALPN) {
                 Ok(new) => *config = Arc::new(new),
                 Err(why) => tracing::warn!(%why, "the changed certificates cannot be used; the old ones stay in use"),
             }
@@ -95,7 +95,7 @@ pub fn client_config(
     alpn: &[u8],
 ) -> Result<ClientConfig, TlsFileError> {
     let config = ClientConfig::builder_with_provider(provider());
-    let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+    let config = config.with_safe_default_protocol_versions().expect("`ring` supports the default TLS versions");
     let trusted = certificates(authority, &read(authority)?)?;
     let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
     let standard = standard.map_err(|error| file_error(authority, error.to_string()))?;

@@ -130,7 +130,7 @@ impl TlsSettings {
         let identity = identity((&self.certificate, &chain), (&self.key, &contents[&self.key]))?;
         let verifier = self.ca.as_ref().map(|ca| self.verifier(ca, contents)).transpose()?;
         let config = ServerConfig::builder_with_provider(provider());
-        let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+        let config = config.with_safe_default_protocol_versions().expect("`ring` supports the default TLS versions");
         let config = match &verifier {
             Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
             None => config.with_no_client_auth(),
@@ -193,26 +193,29 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
 /// error messages.
 fn identity(
     (chain_path, chain): (&Path, &[Certificate]),
-    (path, text): (&Path, &[u8]),
+    (key_path, key_pem): (&Path, &[u8]),
 ) -> Result<Arc<SingleCertAndKey>, TlsFileError> {
-    if String::from_utf8_lossy(text).lines().any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
+    if String::from_utf8_lossy(key_pem)
+        .lines()
+        .any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
     {
-        let why = format!("is encrypted. This removes the password: openssl pkey -in {} -out new.key", path.display());
-        return Err(file_error(path, why));
+        let why =
+            format!("is encrypted. This removes the password: openssl pkey -in {} -out new.key", key_path.display());
+        return Err(file_error(key_path, why));
     }
-    let key = PrivateKeyDer::from_pem_slice(text)
-        .map_err(|error| file_error(path, format!("has no private key in PEM format: {error}")))?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem)
+        .map_err(|error| file_error(key_path, format!("has no private key in PEM format: {error}")))?;
     let key = signing_key(key).ok_or_else(|| {
         let kinds = "RSA of 2048 to 4096 bits, P-256, P-384, P-521 and Ed25519";
         file_error(
-            path,
+            key_path,
             format!("is damaged or of an unsupported type. Supported: {kinds}. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"),
         )
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
         let why =
             format!("does not fit the certificate {}: the first one in it is for another key", chain_path.display());
-        return Err(file_error(path, why));
+        return Err(file_error(key_path, why));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))

@@ -252,8 +252,9 @@ impl Reloader {
         {
             return refuse("has none of the names of the certificate in use. If that is intended, restart the member");
         }
-        let last = new.certification_path().pop().expect("a path starts with the leaf certificate");
-        if self.loaded.certification_path()[1..].iter().any(|intermediate| intermediate.subject == last.issuer) {
+        let top_of_chain = new.certification_path().pop().expect("a path starts with the leaf certificate");
+        if self.loaded.certification_path()[1..].iter().any(|intermediate| intermediate.subject == top_of_chain.issuer)
+        {
             return refuse("lacks an intermediate certificate that the file in use has. Append it");
         }
         Ok(())
@@ -266,12 +267,15 @@ impl Reloader {
     fn defects(&self, loaded: &LoadedFiles, unix_seconds: u64) -> BTreeMap<Defect, TlsFileError> {
         let (leaf, cert_path) = (&loaded.chain[0], loaded.certification_path());
         let date_error = cert_path[1..].iter().find_map(|intermediate| intermediate.validity_error(unix_seconds));
-        let uncovered = self.host.as_ref().filter(|_| !self.covers_host(leaf));
+        let uncovered_host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
         let certificate_defects = [
             (Defect::Dates, leaf.validity_error(unix_seconds)),
             (Defect::IntermediateDates, date_error.map(|why| format!("has an intermediate certificate that {why}"))),
             (Defect::Usage, (!leaf.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
-            (Defect::Name, uncovered.map(|host| format!("does not cover {}, this member's address", host.to_str()))),
+            (
+                Defect::Name,
+                uncovered_host.map(|host| format!("does not cover {}, this member's address", host.to_str())),
+            ),
         ];
         let found = certificate_defects
             .into_iter()

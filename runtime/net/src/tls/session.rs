@@ -86,7 +86,7 @@ impl Session {
             return Ok(());
         };
         let files = check.certificates.loaded();
-        let verifier = files.verifier.as_ref().expect("a reload changes the contents of files, not the settings");
+        let verifier = files.verifier.as_ref().expect("a port with a CA keeps its verifier across reloads");
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
         verifier.verify_client_cert(leaf, intermediates, now).map_err(|error| verify::explain(&error, self.side))?;
         (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(chain, unix_seconds)));

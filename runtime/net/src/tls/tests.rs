@@ -264,13 +264,20 @@ fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_refused() {
             Certificates::watch(TlsSettings { revoked: Some(path.clone()), ..fixture.files.clone() }, None);
         fixture.handshake(&certificates.map_err(|error| error.to_string())?, true).map(drop)
     };
-    let (others, own) = (list(&[1, 0x80]), list(&[7, 0x8001]));
-    assert_eq!((handshake(list(&[]).der()), handshake(others.pem().unwrap().as_bytes())), (Ok(()), Ok(())));
-    assert!(handshake(own.der()).unwrap_err().contains("is revoked"));
-    assert!(handshake((others.pem().unwrap() + &own.pem().unwrap()).as_bytes()).unwrap_err().contains("is revoked"));
+    let (revokes_others, revokes_client) = (list(&[1, 0x80]), list(&[7, 0x8001]));
+    assert_eq!((handshake(list(&[]).der()), handshake(revokes_others.pem().unwrap().as_bytes())), (Ok(()), Ok(())));
+    assert!(handshake(revokes_client.der()).unwrap_err().contains("is revoked"));
+    assert!(
+        handshake((revokes_others.pem().unwrap() + &revokes_client.pem().unwrap()).as_bytes())
+            .unwrap_err()
+            .contains("is revoked")
+    );
     assert!(handshake(fixture.authority.der()).unwrap_err().contains("is not a revocation list"));
-    for length in 0..own.der().len() {
-        assert!(handshake(&own.der()[..length]).unwrap_err().contains("is not a revocation list"), "{length}");
+    for length in 0..revokes_client.der().len() {
+        assert!(
+            handshake(&revokes_client.der()[..length]).unwrap_err().contains("is not a revocation list"),
+            "{length}"
+        );
     }
 }
 

@@ -172,8 +172,8 @@ fn only_idle_connections_are_closed() {
 #[test]
 fn unidentified_connections_take_no_memory_from_identified_ones() {
     let mut fixture = Fixture::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
-    let mut known = fixture.connect();
-    let connection = fixture.identify(&mut known);
+    let mut identified = fixture.connect();
+    let connection = fixture.identify(&mut identified);
     // Each client starts a request and never completes it.
     let request =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
@@ -192,7 +192,7 @@ fn unidentified_connections_take_no_memory_from_identified_ones() {
     assert!(closed > 0 && fixture.inputs.is_empty(), "{closed} closed");
     fixture.reply(connection, 1 << 20);
     fixture.turn();
-    assert!(!is_closed(&mut known));
+    assert!(!is_closed(&mut identified));
 
     // When the memory budget for all clients is exceeded, the connection that holds the most memory is closed.
     let mut others: Vec<TcpStream> = (0..3).map(|_| fixture.connect()).collect();

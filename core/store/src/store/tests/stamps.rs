@@ -76,7 +76,7 @@ fn a_restore_keeps_stamps_and_corrects_a_time_in_the_future() {
 }
 
 #[test]
-fn a_client_that_invents_names_hides_nobody_and_leaves_nothing_behind() {
+fn a_client_that_invents_names_cannot_crowd_out_other_authors_and_its_rows_are_freed() {
     let store = &mut Store::with_work_limits(Limits::default(), WorkLimits { authors: 16, ..WorkLimits::DEFAULT });
     let mut write = |host, name: &str| {
         run(store, 5, &client(host, name), put(name.as_bytes(), b""));

@@ -78,9 +78,9 @@ impl Store {
         let (hops, merged, checked_leases) = Default::default();
         let mut check = Check { store: self, name, user, roles, hops, merged, checked_leases };
         Ok(match action {
-            Action::Request(request) => check.all(List::new(request)),
-            Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.reads(watch.keys)),
-            Action::Use(right) => check.has(right),
+            Action::Request(request) => check.allows_all(List::new(request)),
+            Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.may_read(watch.keys)),
+            Action::Use(right) => check.has_right(right),
         })
     }
 }
@@ -105,65 +105,68 @@ struct Check<'s> {
     /// The number of *hops* so far. A hop is a step from one role's interval to another role's, while checking one
     /// range.
     hops: Cell<usize>,
+    /// The permissions of all `roles` in one role. It is built only after many hops.
     merged: OnceCell<Role>,
     /// The leases whose keys are all writable. A request may name each of them many times.
     checked_leases: BTreeSet<LeaseId>,
 }
 
 impl<'s> Check<'s> {
-    fn all(&mut self, operations: List<'_, Operation<'_>>) -> bool {
-        operations.into_iter().all(|operation| operation.is_some_and(|operation| self.one(operation)))
+    fn allows_all(&mut self, operations: List<'_, Operation<'_>>) -> bool {
+        operations.into_iter().all(|operation| operation.is_some_and(|operation| self.allows_operation(operation)))
     }
 
-    fn one(&mut self, operation: Operation<'_>) -> bool {
+    fn allows_operation(&mut self, operation: Operation<'_>) -> bool {
         match operation {
-            Operation::Range(range) => self.reads(range.keys),
-            Operation::Changes(query) => self.reads(query.keys),
+            Operation::Range(range) => self.may_read(range.keys),
+            Operation::Changes(query) => self.may_read(query.keys),
             // Every reply shows the current revision anyway.
             Operation::RevisionAt { time: _ } => true,
             Operation::Put(Put { key, value: _, lease, previous }) => {
                 let may_attach = match lease {
-                    PutLease::To(lease) => self.uses(lease),
+                    PutLease::To(lease) => self.may_use_lease(lease),
                     PutLease::Keep => true,
                 };
-                may_attach && self.writes(Keys::One(key)) && (!previous || self.reads(Keys::One(key)))
+                may_attach && self.may_write(Keys::One(key)) && (!previous || self.may_read(Keys::One(key)))
             }
             // A delete with a limit reveals the next key, so it also needs read permission.
             Operation::Delete { keys, limit, previous } => {
-                self.writes(keys) && (!previous && limit == u32::MAX || self.reads(keys))
+                self.may_write(keys) && (!previous && limit == u32::MAX || self.may_read(keys))
             }
-            Operation::Increment { key, by: _ } => self.writes(Keys::One(key)) && self.reads(Keys::One(key)),
+            Operation::Increment { key, by: _ } => self.may_write(Keys::One(key)) && self.may_read(Keys::One(key)),
             Operation::PutSequential { prefix, value: _, lease } => {
-                self.writes(Keys::with_prefix(prefix, b"", &mut Vec::new())) && self.uses(lease)
+                self.may_write(Keys::with_prefix(prefix, b"", &mut Vec::new())) && self.may_use_lease(lease)
             }
             Operation::If { compares, then, otherwise } => {
-                compares.into_iter().all(|compare| compare.is_some_and(|compare| self.reads(compare.keys)))
-                    && self.all(then)
-                    && self.all(otherwise)
+                compares.into_iter().all(|compare| compare.is_some_and(|compare| self.may_read(compare.keys)))
+                    && self.allows_all(then)
+                    && self.allows_all(otherwise)
             }
-            Operation::Refresh { leases } => leases.into_iter().all(|lease| lease.is_some_and(|it| self.uses(it))),
-            Operation::Sizes(query) => self.reads(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
-            Operation::PlanUndo(query) => self.reads(query.keys),
-            Operation::DescribeLeases(query) => self.reads(query.locks.unwrap_or(Keys::ALL)),
-            Operation::Revoke { lease } => self.uses(lease),
-            Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
-            Operation::Leases { from: _ } => self.reads(Keys::ALL),
+            Operation::Refresh { leases } => {
+                leases.into_iter().all(|lease| lease.is_some_and(|it| self.may_use_lease(it)))
+            }
+            Operation::Sizes(query) => self.may_read(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
+            Operation::PlanUndo(query) => self.may_read(query.keys),
+            Operation::DescribeLeases(query) => self.may_read(query.locks.unwrap_or(Keys::ALL)),
+            Operation::Revoke { lease } => self.may_use_lease(lease),
+            Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.may_read(key)),
+            Operation::Leases { from: _ } => self.may_read(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
-            Operation::Backup(_) => self.has(Right::Backup),
-            Operation::Alarm { .. } => self.has(Right::Operate),
+            Operation::Backup(_) => self.has_right(Right::Backup),
+            Operation::Alarm { .. } => self.has_right(Right::Operate),
             Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
-            Operation::Auth(request) => self.manages(request),
+            Operation::Auth(request) => self.may_manage(request),
         }
     }
 
-    fn manages(&self, request: AuthRequest<'_>) -> bool {
+    fn may_manage(&self, request: AuthRequest<'_>) -> bool {
         use AuthRequest::*;
         match request {
             Status | TokenTtl => true,
-            Check(right) => self.has(right),
+            Check(right) => self.has_right(right),
             ShowUser { name } | ShowLimits { subject: Subject::User, name } => name == self.name,
             ShowRole { name } | ShowLimits { subject: Subject::Role, name } => self.user.roles.contains(name),
-            Quotas => self.has(Right::Monitor),
+            Quotas => self.has_right(Right::Monitor),
             SetLimits { .. } | SetQuota { .. } | SetTokenTtl(_) => false,
             Enable | Disable | Users | Roles => false,
             AddUser { .. } | DeleteUser { .. } | SetPassword { .. } | GrantRole { .. } | RevokeRole { .. } => false,
@@ -172,17 +175,17 @@ impl<'s> Check<'s> {
         }
     }
 
-    fn has(&self, right: Right) -> bool {
-        let gives = |given| given == right || right == Right::Monitor;
+    fn has_right(&self, right: Right) -> bool {
+        let implies_right = |granted| granted == right || right == Right::Monitor;
         right == Right::User
-            || BUILT_IN_ROLES.iter().any(|(role, given)| gives(*given) && self.user.roles.contains(*role))
+            || BUILT_IN_ROLES.iter().any(|(role, granted)| implies_right(*granted) && self.user.roles.contains(*role))
     }
 
-    fn reads(&self, keys: Keys<'_>) -> bool {
+    fn may_read(&self, keys: Keys<'_>) -> bool {
         self.covers(|role| &role.readable, keys)
     }
 
-    fn writes(&self, keys: Keys<'_>) -> bool {
+    fn may_write(&self, keys: Keys<'_>) -> bool {
         self.covers(|role| &role.writable, keys)
     }
 
@@ -200,17 +203,17 @@ impl<'s> Check<'s> {
     /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, the user needs write
     /// permission on all keys of the lease, so nobody keeps a lock after losing the right to write its key. A lease
     /// that does not exist has no keys, and the operation then fails by itself.
-    fn uses(&mut self, lease: LeaseId) -> bool {
+    fn may_use_lease(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
             Some(owner) if *owner != self.user.id => false,
             None if !self.store.leases.exists(lease) => true,
-            _ => !self.checked_leases.insert(lease) || self.writes_keys_of(lease),
+            _ => !self.checked_leases.insert(lease) || self.may_write_keys_of(lease),
         }
     }
 
     /// Whether all keys of `lease` are writable. Checks one key per writable interval, so the cost does not grow with
     /// the number of keys.
-    fn writes_keys_of(&self, lease: LeaseId) -> bool {
+    fn may_write_keys_of(&self, lease: LeaseId) -> bool {
         let mut from: &[u8] = b"";
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
             let Some(range) = self.roles.iter().find_map(|role| role.writable.around(key.as_slice())) else {

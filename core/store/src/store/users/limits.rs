@@ -92,9 +92,9 @@ impl Users {
         if name == ROOT {
             return UserLimits::default();
         }
-        let own = self.limits_set_for(Subject::User, name);
+        let of_user = self.limits_set_for(Subject::User, name);
         let of_roles: Vec<_> = user.roles.iter().map(|role| self.limits_set_for(Subject::Role, role)).collect();
-        let pick = |limit: fn(&UserLimits) -> _| Option::or(limit(&own), of_roles.iter().filter_map(limit).max());
+        let pick = |limit: fn(&UserLimits) -> _| Option::or(limit(&of_user), of_roles.iter().filter_map(limit).max());
         UserLimits {
             requests_per_second: pick(|it| it.requests_per_second),
             watches: pick(|it| it.watches),

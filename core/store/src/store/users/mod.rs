@@ -99,7 +99,7 @@ impl Users {
     }
 
     /// Records who has granted a lease.
-    pub fn own(&mut self, lease: LeaseId, caller: CallerRef<'_>) {
+    pub fn record_owner(&mut self, lease: LeaseId, caller: CallerRef<'_>) {
         self.set_owner(lease, self.identify(caller).ok().flatten());
     }
 
@@ -111,16 +111,16 @@ impl Users {
         previous
     }
 
-    /// Starts a snapshot if `is_wanted`, and otherwise aborts the one in progress.
-    pub fn capture(&mut self, is_wanted: bool) {
-        self.captured_status = (is_wanted && self.status.revision > 0).then_some(self.status);
-        self.users.capture(is_wanted);
-        self.roles.capture(is_wanted);
-        self.tokens.table.capture(is_wanted);
-        self.owners.capture(is_wanted);
-        self.limits.capture(is_wanted);
-        self.quotas.limits.capture(is_wanted);
-        self.token_ttl.capture(is_wanted);
+    /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress.
+    pub fn capture(&mut self, should_start: bool) {
+        self.captured_status = (should_start && self.status.revision > 0).then_some(self.status);
+        self.users.capture(should_start);
+        self.roles.capture(should_start);
+        self.tokens.table.capture(should_start);
+        self.owners.capture(should_start);
+        self.limits.capture(should_start);
+        self.quotas.limits.capture(should_start);
+        self.token_ttl.capture(should_start);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.

@@ -20,8 +20,8 @@ pub(super) struct Role {
 
 impl From<Vec<Permission>> for Role {
     fn from(permissions: Vec<Permission>) -> Self {
-        let except = |other| Intervals::of(permissions.iter().filter(|permission| permission.allow != other));
-        Self { readable: except(Allow::Write), writable: except(Allow::Read), permissions }
+        let intervals_except = |other| Intervals::of(permissions.iter().filter(|permission| permission.allow != other));
+        Self { readable: intervals_except(Allow::Write), writable: intervals_except(Allow::Read), permissions }
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) fn covers<'r>(
     while let Some(range) = roles.clone().find_map(|intervals| intervals.around(from)) {
         match (keys, range.end.as_deref()) {
             (_, None) | (Keys::One(_), _) => return true,
-            (Keys::Between(_, wanted), Some(end)) if wanted <= end => return true,
+            (Keys::Between(_, keys_end), Some(end)) if keys_end <= end => return true,
             (Keys::Between(..) | Keys::From(_), Some(end)) => from = end,
         }
         hops.set(hops.get() + 1);

@@ -202,13 +202,13 @@ fn a_lease_belongs_to_its_user() {
     it.manage(AuthRequest::Disable).unwrap();
     assert!(it.may("ada", uses[2]) && it.may("ada", GRANT));
     it.manage(AuthRequest::Enable).unwrap();
-    assert_eq!(verdicts(&it, "bob"), [true; 3], "a lease without an owner goes by its keys");
+    assert_eq!(verdicts(&it, "bob"), [true; 3], "without an owner, only the rights on its keys count");
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
     assert_eq!(verdicts(&it, "bob"), [false; 3]);
 }
 
 #[test]
-fn no_cursor_takes_a_list_of_locks_beyond_its_keys() {
+fn a_list_of_locks_stays_within_its_key_range_for_any_cursor() {
     let mut it = Harness::new();
     it.permit("ada", b"b", b"c", Allow::Read);
     assert!(it.may("root", GRANT));
@@ -265,10 +265,10 @@ impl Random {
         self.pick(&[false, true])
     }
 
-    /// A random interval in any notation, biased toward the keys in `usual`.
-    fn keys(&mut self, usual: &[&'static [u8]]) -> Keys<'static> {
-        let [first, end] =
-            [(); 2].map(|()| if self.pick(&[true, false, false, false]) { self.pick(&KEYS) } else { self.pick(usual) });
+    /// A random interval in any notation, biased toward the keys in `likely_keys`.
+    fn keys(&mut self, likely_keys: &[&'static [u8]]) -> Keys<'static> {
+        let [first, end] = [(); 2]
+            .map(|()| if self.pick(&[true, false, false, false]) { self.pick(&KEYS) } else { self.pick(likely_keys) });
         self.pick(&[
             Keys::One(first),
             Keys::One(first),
@@ -278,8 +278,8 @@ impl Random {
         ])
     }
 
-    fn operations(&mut self, usual: &[&'static [u8]], depth: usize) -> Vec<u8> {
-        let (keys, previous, limit) = (self.keys(usual), self.flip(), self.pick(&[0, 1, u32::MAX, u32::MAX]));
+    fn operations(&mut self, likely_keys: &[&'static [u8]], depth: usize) -> Vec<u8> {
+        let (keys, previous, limit) = (self.keys(likely_keys), self.flip(), self.pick(&[0, 1, u32::MAX, u32::MAX]));
         let (key, value, lease) =
             (keys.first(), self.pick(&[&b"1"[..], b"x"]), self.pick(&[LeaseId::NONE, LeaseId(1)]));
         let order = Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.flip() };
@@ -290,7 +290,7 @@ impl Random {
         let compares = encode_list(&[Compare { keys, relation, target }]);
         let kind = self.pick(&[0, 0, 1, 1, 2, 3, 4, 5, 5]);
         let [then, otherwise] = [(); 2].map(|()| {
-            if kind == 5 && depth > 0 && self.flip() { self.operations(usual, depth - 1) } else { Vec::new() }
+            if kind == 5 && depth > 0 && self.flip() { self.operations(likely_keys, depth - 1) } else { Vec::new() }
         });
         encode_list(&[match kind {
             0 => {
@@ -311,13 +311,13 @@ impl Random {
         }])
     }
 
-    fn request(&mut self, usual: &[&'static [u8]]) -> Vec<u8> {
+    fn request(&mut self, likely_keys: &[&'static [u8]]) -> Vec<u8> {
         let lease = LeaseId(self.pick(&[1, 2]));
         let ids = encode_list(&[lease]);
         let measure = self.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"")]);
         let sizes =
-            SizeQuery { prefix: self.pick(usual), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
-        let keys = self.keys(usual);
+            SizeQuery { prefix: self.pick(likely_keys), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
+        let keys = self.keys(likely_keys);
         let changes = ChangeQuery {
             newest_first: self.flip(),
             cursor: self.pick(&[None, None, Some(1), Some(6), Some(u64::MAX)]),
@@ -339,7 +339,7 @@ impl Random {
         ]);
         match self.pick(&[0, 1, 1, 1, 1, 1, 2, 2]) {
             0 => encode_list(&[alone]),
-            count => (0..count).flat_map(|_| self.operations(usual, 3)).collect(),
+            count => (0..count).flat_map(|_| self.operations(likely_keys, 3)).collect(),
         }
     }
 }
@@ -384,7 +384,7 @@ fn check_noninterference(random: &mut Random) -> usize {
         })
     };
     let (may_read, may_write) = (|key: &[u8]| may(Allow::Write, key), |key: &[u8]| may(Allow::Read, key));
-    let usual: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
+    let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
     assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Span::secs(100) }));
     let mut other = one.clone();
     for key in KEYS {
@@ -397,21 +397,21 @@ fn check_noninterference(random: &mut Random) -> usize {
             assert!(other.may("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
         }
     }
-    let fixed = |it: &Harness| {
+    let unwritable_entries = |it: &Harness| {
         let pairs = it.store.iter().filter(|pair| !may_write(pair.key));
         pairs.map(|pair| (pair.key.to_vec(), pair.value.to_vec(), pair.metadata)).collect::<Vec<_>>()
     };
-    let (ada, before, mut allowed) = (user("ada"), fixed(&one), 0);
+    let (ada, before, mut allowed) = (user("ada"), unwritable_entries(&one), 0);
     for _ in 0..100 {
-        let request = random.request(&usual);
-        let (reply, shown) = (one.send(&ada, &request), List::<Operation<'_>>::new(&request));
-        assert_eq!(reply, other.send(&ada, &request), "{shown:?} with {granted:?}");
-        assert_eq!(fixed(&one), before, "{shown:?} with {granted:?}");
+        let request = random.request(&likely_keys);
+        let (reply, operations) = (one.send(&ada, &request), List::<Operation<'_>>::new(&request));
+        assert_eq!(reply, other.send(&ada, &request), "{operations:?} with {granted:?}");
+        assert_eq!(unwritable_entries(&one), before, "{operations:?} with {granted:?}");
         if let Some(Ok(Reply::Outcomes(outcomes))) = reply.as_deref().ok().map(Reply::decode) {
-            assert!(!shows_too_much(&outcomes, &may_read), "{shown:?} with {granted:?}");
+            assert!(!shows_too_much(&outcomes, &may_read), "{operations:?} with {granted:?}");
         }
         allowed += usize::from(reply.is_ok());
-        let keys = random.keys(&usual);
+        let keys = random.keys(&likely_keys);
         let may_watch = one.store.authorize(ada.borrowed(), Action::Watch(&Watch::new(keys).to_bytes())).is_ok();
         // Each gap between two permissions contains at least one of these sample keys.
         let samples = KEYS.into_iter().flat_map(|key| [key.to_vec(), [key, b"\0"].concat()]);
@@ -564,7 +564,7 @@ fn the_summary_of_a_refused_request_is_one_short_line_without_a_secret() {
 }
 
 #[test]
-fn the_last_of_many_intervals_gets_the_same_verdict_as_a_single_one() {
+fn an_operation_gets_the_same_verdict_after_the_roles_are_merged() {
     let mut it = Harness::new();
     it.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
     it.permit("ada", b"a", b"b", Allow::ReadWrite);

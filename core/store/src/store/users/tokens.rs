@@ -41,8 +41,8 @@ pub(super) struct Tokens {
 impl Tokens {
     pub fn issue(&mut self, hash: TokenHash, token: Token) {
         let limit = if self.table.len() < TOKENS_MAX { TOKENS_OF_USER_MAX } else { TOKENS_OF_USER_MIN };
-        let own = self.by_user.get(&token.user).filter(|own| own.len() >= limit);
-        if let Some(&(_, oldest)) = own.and_then(BTreeSet::first) {
+        let user_tokens = self.by_user.get(&token.user).filter(|user_tokens| user_tokens.len() >= limit);
+        if let Some(&(_, oldest)) = user_tokens.and_then(BTreeSet::first) {
             self.remove(oldest);
         }
         self.insert(hash, token);
@@ -58,9 +58,9 @@ impl Tokens {
     fn remove(&mut self, hash: TokenHash) {
         let Some(Token { user, end, .. }) = self.table.set(hash, None) else { return };
         self.by_end.remove(&(end, hash));
-        let own = self.by_user.get_mut(&user).expect("each token is listed for its user");
-        own.remove(&(end, hash));
-        if own.is_empty() {
+        let user_tokens = self.by_user.get_mut(&user).expect("each token is listed for its user");
+        user_tokens.remove(&(end, hash));
+        if user_tokens.is_empty() {
             self.by_user.remove(&user);
         }
     }
