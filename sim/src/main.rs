@@ -150,7 +150,7 @@ fn main() -> ExitCode {
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
-            print(&generate(profile, seed.or(named_seed).expect("one is required")).to_string());
+            print(&generate(profile, seed.or(named_seed).expect("clap requires one of the two")).to_string());
             Ok(EXIT_OK)
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),

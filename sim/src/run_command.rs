@@ -164,19 +164,19 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
     let sweep = Sweep { source: args.source()?, seeds, shard, jobs };
     let progress = SweepProgress::start(args, shard.count(&sweep.seeds));
-    let (mut summary, complete) = match &args.resume {
+    let (mut summary, is_complete) = match &args.resume {
         Some(file) => run_resumable(&sweep, &progress, &mut args.saver(), file)?,
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
     // The share of time spent in checks is measured by running a few seeds again. These runs come after the last seed,
     // so that they use none of the time limit.
-    if complete {
+    if is_complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
     }
     print(&if args.json { json(&summary) } else { summary.text() });
-    Ok(match (summary.violations.is_empty(), complete) {
+    Ok(match (summary.violations.is_empty(), is_complete) {
         (false, _) => EXIT_VIOLATION,
         (true, false) => EXIT_INCOMPLETE,
         (true, true) => EXIT_OK,
@@ -265,15 +265,17 @@ fn run_resumable(
     }
     let mut sum = Summary::new(&Campaign::default(), &sweep.seeds, sweep.shard, 0.0, Vec::new());
     for chunk in sweep.chunks(CHUNK_SEEDS) {
-        let blank = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
-        if let Some(saved) = saved_chunks.iter().find(|it| it.seeds == blank.seeds && it.shard == blank.shard) {
+        let empty_report = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
+        if let Some(saved) =
+            saved_chunks.iter().find(|it| it.seeds == empty_report.seeds && it.shard == empty_report.shard)
+        {
             progress.bar.inc(saved.clusters);
             sum.append(saved)?;
             continue;
         }
-        let (part, complete) = run_sweep(&chunk, progress, saver)?;
+        let (part, is_complete) = run_sweep(&chunk, progress, saver)?;
         sum.append(&part)?;
-        if !complete {
+        if !is_complete {
             return Ok((sum, false));
         }
         log.write_all(json(&part).as_bytes()).and_then(|()| log.sync_data()).map_err(io_error)?;

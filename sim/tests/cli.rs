@@ -88,7 +88,11 @@ fn a_study_prints_and_writes_its_figures() {
     for part in ["commits/s", "leader out", "holds  simple: Q2 = 1", "follower slow", "digest"] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert_eq!(text, check(folder, &[&small[..], &["--jobs", "1"]].concat(), 0, "digest"), "on any number of threads");
+    assert_eq!(
+        text,
+        check(folder, &[&small[..], &["--jobs", "1"]].concat(), 0, "digest"),
+        "the output does not depend on the number of threads"
+    );
     let csv = std::fs::read_to_string(folder.join("study.csv")).unwrap();
     assert_eq!(csv.lines().count(), 1 + 5 + 9, "{csv}");
     assert!(std::fs::read_to_string(folder.join("study.html")).unwrap().contains("<svg"));

@@ -69,13 +69,13 @@ fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) 
                 Err(OrderError::Undecided(_)) => "unknown",
             }
         });
-        let certified = median_micros(3, || drop(check(history)));
+        let certified_time = median_micros(3, || drop(check(history)));
         log_sum += search_time.ln();
         let ratio = other_times.get(name).map(|other| (search_time / other, name));
         let text = ratio.map_or(String::new(), |(ratio, _)| format!("{ratio:.4}"));
         ratios.extend(ratio);
         println!(
-            "{name:<16}{:>6}  {verdict:<8}{search_time:>11.1}{certified:>14.1}{text:>12}",
+            "{name:<16}{:>6}  {verdict:<8}{search_time:>11.1}{certified_time:>14.1}{text:>12}",
             history.operations().len()
         );
     }

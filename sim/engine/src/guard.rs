@@ -25,9 +25,9 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     HOOK.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            let saved =
+            let is_guarded =
                 PANIC_MESSAGE.with_borrow_mut(|text| text.as_mut().map(|text| *text = info.to_string()).is_some());
-            if !saved {
+            if !is_guarded {
                 previous_hook(info);
             }
         }));

@@ -35,7 +35,10 @@ pub fn is_active(mutant: u32, is_infecting: bool) -> bool {
 fn init_or_count(mutant: u32, is_infecting: bool) -> bool {
     if MODE.load(Relaxed) == UNREAD {
         let mode = std::env::var("IOS_MUTANT").expect("IOS_MUTANT is set");
-        MODE.store(if mode == "survey" { SURVEY } else { mode.parse().expect("the number of a mutant") }, Relaxed);
+        MODE.store(
+            if mode == "survey" { SURVEY } else { mode.parse().expect("IOS_MUTANT is `survey` or a number") },
+            Relaxed,
+        );
         return is_active(mutant, is_infecting);
     }
     let before = COUNTS[mutant as usize].load(Relaxed);

@@ -13,10 +13,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn scenario(name: &str) -> Scenario {
     for (profile, profile_name) in Profile::NAMES {
         if let Some(seed) = name.strip_prefix(&format!("{profile_name}:")) {
-            return generate(profile, seed.parse().expect("a seed"));
+            return generate(profile, seed.parse().expect("a seed follows the name of the profile"));
         }
     }
-    std::fs::read_to_string(name).expect("a readable file").parse().expect("a valid scenario")
+    std::fs::read_to_string(name)
+        .expect("the scenario file can be read")
+        .parse()
+        .expect("the file holds a valid scenario")
 }
 
 fn main() {

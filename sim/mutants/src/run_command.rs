@@ -68,15 +68,16 @@ pub fn run(root: &Path, args: &RunArgs) -> Result<(), String> {
         sample.budget_events = sample.budget_events.max(args.events);
         sample.save(file)?;
     }
-    let untested = |row: &Row| find(row).filter(|_| row.verdict.is_survivor() && row.tests == TestVerdict::NotRun);
+    let untested_survivor =
+        |row: &Row| find(row).filter(|_| row.verdict.is_survivor() && row.tests == TestVerdict::NotRun);
     let rows = samples.iter().flat_map(|sample| &sample.rows).filter(|_| args.test_seconds > 0.0);
-    for package in rows.filter_map(untested).map(|(_, mutant)| mutant.package()).collect::<BTreeSet<_>>() {
+    for package in rows.filter_map(untested_survivor).map(|(_, mutant)| mutant.package()).collect::<BTreeSet<_>>() {
         eprintln!("building and surveying the tests of {package}");
         let executables = builder.tests(package)?;
         let tests = CrateTests::survey(&executables, &builder.scratch().join("infections"))?;
         for (sample, file) in samples.iter_mut().zip(&args.files) {
             update_rows(sample, file, args.jobs, |row| {
-                if let Some((number, _)) = untested(row).filter(|(_, mutant)| mutant.package() == package) {
+                if let Some((number, _)) = untested_survivor(row).filter(|(_, mutant)| mutant.package() == package) {
                     if builder.valid().all(|(other, _)| other != *number) {
                         // The mutant compiled in the simulator, but not in the build of the tests.
                         row.verdict = Verdict::Gone;

@@ -47,7 +47,13 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caught(cause) => write!(f, "caught: {cause}"),
-            _ => f.write_str(VERDICT_NAMES.iter().find(|(verdict, _)| verdict == self).expect("it has a name").1),
+            _ => f.write_str(
+                VERDICT_NAMES
+                    .iter()
+                    .find(|(verdict, _)| verdict == self)
+                    .expect("VERDICT_NAMES lists every verdict except `Caught`")
+                    .1,
+            ),
         }
     }
 }

@@ -56,7 +56,8 @@ impl Simulations {
                 return Err(format!("the simulator fails without a mutant, after {} runs: {status}", lines.len()));
             }
             for (events, digest, seconds, oracle, infections) in lines {
-                let name = remaining.split_off_first().expect("one line for each name").clone();
+                let name =
+                    remaining.split_off_first().expect("the worker prints at most one line for each name").clone();
                 match oracle {
                     Some(oracle) => eprintln!("{name} is left out: it violates {oracle} without a mutant"),
                     None => {
@@ -125,6 +126,7 @@ fn plan(runs: &[Run], mutant: usize, budget_events: u64) -> Vec<&Run> {
     let in_order: Vec<&Run> = runs.iter().filter(|run| infections(run) > 0).collect();
     let mut by_density = in_order.clone();
     by_density.sort_by_key(|run| run.events * 1000 / infections(run));
+    // Each queue is paired with the number of events that its planned runs take.
     let mut queues = [(0, by_density.into_iter()), (0, in_order.into_iter())];
     let mut plan: Vec<&Run> = Vec::new();
     while queues[0].0 + queues[1].0 < budget_events {

@@ -198,7 +198,7 @@ impl<'a> Parser<'a> {
     }
 
     fn update(&mut self) -> Parsed<Update> {
-        let (adds, name, outer) = (self.next() == "add", self.name()?, self.scope.len());
+        let (adds, name, outer_scope_length) = (self.next() == "add", self.name()?, self.scope.len());
         let relation = self.symbol(name).filter(|symbol| self.model.symbols[*symbol].is_state);
         let relation = relation.ok_or(format!("`{name}` is not part of the state"))?;
         let arguments = self.parenthesized(|parser| match parser.take("every") {
@@ -207,7 +207,7 @@ impl<'a> Parser<'a> {
         })?;
         self.check_sorts(name, &self.model.symbols[relation].parameters, &arguments)?;
         let condition = if self.take("if") { Some(self.formula()?) } else { None };
-        Ok(Update { relation, arguments, variables: self.scope.split_off(outer), condition, adds })
+        Ok(Update { relation, arguments, variables: self.scope.split_off(outer_scope_length), condition, adds })
     }
 
     fn named(&mut self) -> Parsed<Named> {
@@ -291,10 +291,10 @@ impl<'a> Parser<'a> {
             let formula = self.formula()?;
             self.expect(")").map(|()| formula)
         } else if self.take("forall") || self.take("exists") {
-            let (outer, variables) = (self.scope.len(), self.list(",", Self::bind)?);
+            let (outer_scope_length, variables) = (self.scope.len(), self.list(",", Self::bind)?);
             self.expect(".")?;
             let body = Box::new(self.formula()?);
-            self.scope.truncate(outer);
+            self.scope.truncate(outer_scope_length);
             Ok(if token == "forall" { Formula::Forall(variables, body) } else { Formula::Exists(variables, body) })
         } else if let Some((parameters, mut formula)) = self.definitions.get(token).cloned() {
             self.next();

@@ -158,7 +158,7 @@ mod tests {
             first.ends_with("| harmless-three | It is wrong. | A / family. | nobody | 100 | 4.00 | - | - |\n"),
             "{first}"
         );
-        assert_eq!(page(&[], &first, |_| true), first, "a page reads back");
+        assert_eq!(page(&[], &first, |_| true), first, "a page without new trials stays unchanged");
         let with_score = first.replacen("\n\n", "\n\n**Mutation score:** 9 of 10.\n\n", 1);
         assert_eq!(page(&[], &with_score, |_| true), with_score);
 

@@ -48,7 +48,7 @@ impl Tree {
         }
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            if entry.path().join("Cargo.toml").is_file() && is_source(&entry.file_name().to_string_lossy()) {
+            if entry.path().join("Cargo.toml").is_file() && is_source_folder(&entry.file_name().to_string_lossy()) {
                 self.copy_folder(Path::new(&entry.file_name()), edited)?;
             }
         }
@@ -64,7 +64,7 @@ impl Tree {
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             // Directly in `src`, every directory is a module, even one with a name like `planted`.
             let holds_modules = folder.ends_with("src");
-            if kind.is_dir() && (holds_modules || is_source(&name.to_string_lossy())) {
+            if kind.is_dir() && (holds_modules || is_source_folder(&name.to_string_lossy())) {
                 self.copy_folder(&folder.join(&name), edited)?;
             } else if kind.is_file() {
                 self.copy_file(&folder.join(&name), edited)?;
@@ -95,7 +95,7 @@ impl Tree {
     }
 }
 
-fn is_source(folder: &str) -> bool {
+fn is_source_folder(folder: &str) -> bool {
     !folder.starts_with('.') && !SKIPPED_FOLDERS.contains(&folder)
 }
 
@@ -129,7 +129,11 @@ mod tests {
         let edited = BTreeMap::from([("core/src/planted/a.rs".to_string(), "bug".to_string())]);
         tree.update(&edited).unwrap();
         assert_eq!(read("core/src/planted/a.rs"), "bug");
-        assert_eq!(fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(), mtime, "not rewritten");
+        assert_eq!(
+            fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(),
+            mtime,
+            "an unchanged file is not written again"
+        );
 
         fs::remove_file(root.path().join("core/src/b.rs")).unwrap();
         tree.update(&BTreeMap::new()).unwrap();

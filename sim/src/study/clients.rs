@@ -24,7 +24,7 @@ pub(super) struct SimClient {
     /// The client's state machine.
     machine: Client,
     /// For each endpoint, by its id: the member there, and the state of the connection to that member.
-    calls: Vec<(NodeId, EndpointState)>,
+    endpoints: Vec<(NodeId, EndpointState)>,
     timer: Option<(Handle, Time)>,
     /// The request that the client sends again and again.
     payload: Bytes,
@@ -57,7 +57,7 @@ impl Cluster<'_> {
             let put = Operation::put(&key, &value);
             self.clients.push(SimClient {
                 machine: Client::new(vec![member.to_string()], options, seed, Time::ZERO),
-                calls: vec![(member, EndpointState::default())],
+                endpoints: vec![(member, EndpointState::default())],
                 timer: None,
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
                 last_request: (0, Time::ZERO),
@@ -103,13 +103,13 @@ impl Cluster<'_> {
             },
             Content::Broken(connection) => match self.endpoint_of(connection) {
                 Some(endpoint) => {
-                    self.client(client).calls[endpoint.0].1.connection = None;
+                    self.client(client).endpoints[endpoint.0].1.connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
                 None => return,
             },
             Content::ConnectResult { endpoint, attempt, connection } => {
-                let (_, state) = &mut self.client(client).calls[endpoint];
+                let (_, state) = &mut self.client(client).endpoints[endpoint];
                 match state.on_connect_result(endpoint, attempt, connection) {
                     Some(input) => input,
                     None => return connection.into_iter().for_each(|connection| self.close_connection(connection)),
@@ -123,7 +123,7 @@ impl Cluster<'_> {
     /// The client's endpoint that currently uses this connection, if any.
     fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
         let entry = self.connections[connection.0 as usize];
-        let (_, state) = self.clients[usize::from(entry.client)].calls[entry.endpoint];
+        let (_, state) = self.clients[usize::from(entry.client)].endpoints[entry.endpoint];
         (state.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
     }
 
@@ -153,13 +153,13 @@ impl Cluster<'_> {
         let sender = self.setup.nodes + client;
         match output {
             ClientOutput::Connect { endpoint: EndpointId(endpoint) } => {
-                let (node, state) = &mut self.client(client).calls[endpoint];
+                let (node, state) = &mut self.client(client).endpoints[endpoint];
                 *state = EndpointState { attempt: state.attempt + 1, connection: None, is_connecting: true };
                 let (node, attempt) = (*node, state.attempt);
                 self.send(sender, node.0, 0, Content::Connect { endpoint, attempt });
             }
             ClientOutput::Disconnect { endpoint } => {
-                let (_, state) = &mut self.client(client).calls[endpoint.0];
+                let (_, state) = &mut self.client(client).endpoints[endpoint.0];
                 state.is_connecting = false;
                 if let Some(connection) = state.connection.take() {
                     self.close_connection(connection);
@@ -167,7 +167,7 @@ impl Cluster<'_> {
             }
             ClientOutput::Send { endpoint, request } => {
                 if let (node, EndpointState { connection: Some(connection), .. }) =
-                    self.client(client).calls[endpoint.0]
+                    self.client(client).endpoints[endpoint.0]
                 {
                     let bytes = self.encoded_size(&request);
                     self.send(sender, node.0, bytes, Content::Request(connection, request));
@@ -189,9 +189,9 @@ impl Cluster<'_> {
                 let member = members
                     .find(|member| member.to_string() == address)
                     .expect("a member only refers clients to other members");
-                let calls = &mut self.client(client).calls;
-                assert!(endpoint.0 == calls.len(), "addresses never change, so none is learned twice");
-                calls.push((member, EndpointState::default()));
+                let endpoints = &mut self.client(client).endpoints;
+                assert!(endpoint.0 == endpoints.len(), "addresses never change, so none is learned twice");
+                endpoints.push((member, EndpointState::default()));
             }
             ClientOutput::Note(_) => {}
             ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => unreachable!("a study has no watches"),

@@ -177,7 +177,8 @@ impl<'a> Cluster<'a> {
         let member_count = self.members.len();
         self.meter.begin(self.now());
         while self.meter.answered() < requests {
-            let event = self.queue.take(Time(u64::MAX)).expect("heartbeats never end");
+            let event =
+                self.queue.take(Time(u64::MAX)).expect("the queue is never empty, because heartbeats never end");
             self.process_event(event);
         }
         let meter = mem::replace(&mut self.meter, Meter::new(member_count));
@@ -209,8 +210,8 @@ impl<'a> Cluster<'a> {
             Scheduled::Turn { node } => {
                 let member = self.member(node);
                 member.is_turn_scheduled = false;
-                let due = member.node.as_ref().and_then(Node::deadline);
-                if matches!(due, Some((_, Timer::Turn))) {
+                let deadline = member.node.as_ref().and_then(Node::deadline);
+                if matches!(deadline, Some((_, Timer::Turn))) {
                     self.feed(node, Input::Wake);
                 }
             }

@@ -130,18 +130,20 @@ fn is_uplink_busy(study: &Study) -> bool {
 
 /// The growth of the leader's outgoing bytes from the smallest to the largest cluster, with majorities.
 fn leader_traffic_growth(study: &Study, mode: Mode) -> Option<Finding> {
-    let (least, most) = (study.plan.nodes.iter().min()?, study.plan.nodes.iter().max()?);
+    let (smallest_size, largest_size) = (study.plan.nodes.iter().min()?, study.plan.nodes.iter().max()?);
     let sent =
         |nodes: u8| study.cell(nodes, Setup::majority(nodes), mode).map(|it| it.per_commit(it.leader_sent_bytes));
-    let growth = sent(*most)? / sent(*least)?;
-    let peers_ratio = f64::from(most - 1) / f64::from((*least).max(2) - 1);
-    let growth_max = mode.growth_max.filter(|_| least < most)?;
+    let growth = sent(*largest_size)? / sent(*smallest_size)?;
+    let peers_ratio = f64::from(largest_size - 1) / f64::from((*smallest_size).max(2) - 1);
+    let growth_max = mode.growth_max.filter(|_| smallest_size < largest_size)?;
     Some(Finding {
         claim: format!(
             "{}: the leader's outgoing bytes per commit hardly grow with the cluster size; ratio",
             mode.name
         ),
-        measured: format!("{growth:.2} from n={least} to n={most}, with {peers_ratio:.2} times as many followers"),
+        measured: format!(
+            "{growth:.2} from n={smallest_size} to n={largest_size}, with {peers_ratio:.2} times as many followers"
+        ),
         holds: growth < growth_max,
     })
 }

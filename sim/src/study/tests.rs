@@ -39,11 +39,19 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let median_ms = table::millis(majority(5, simple).latency[0]);
     assert!((40.0..60.0).contains(&median_ms), "two round trips plus transmission time, not {median_ms} ms");
     // The bytes that the leader sends per commit.
-    let out = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent_bytes);
-    assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(5, simple)), "four copies of the value, not {}", out(5, simple));
-    assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(9, thrifty)), "four copies, not {}", out(9, thrifty));
+    let leader_bytes = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent_bytes);
+    assert!(
+        (4.0 * 464.0..5.0 * 600.0).contains(&leader_bytes(5, simple)),
+        "four copies of the value, not {}",
+        leader_bytes(5, simple)
+    );
+    assert!(
+        (4.0 * 464.0..5.0 * 600.0).contains(&leader_bytes(9, thrifty)),
+        "four copies, not {}",
+        leader_bytes(9, thrifty)
+    );
     assert!(majority(9, thrifty).throughput() > majority(9, simple).throughput());
-    assert!((464.0..2.0 * 464.0).contains(&out(9, delegated)), "one copy, not {}", out(9, delegated));
+    assert!((464.0..2.0 * 464.0).contains(&leader_bytes(9, delegated)), "one copy, not {}", leader_bytes(9, delegated));
     assert!(findings(&study).iter().all(|finding| finding.holds), "{:?}", findings(&study));
 }
 

@@ -102,13 +102,13 @@ impl<'a> Reader<'a> {
     /// Leaves the entered vector or list if its closing bracket `close` comes next. Returns whether it did.
     pub fn leave(&mut self, close: char) -> Result<bool, HistoryError> {
         self.skip(0)?;
-        let ends = self.rest.starts_with(close);
-        if ends {
+        let is_at_close = self.rest.starts_with(close);
+        if is_at_close {
             self.advance(1);
         } else if self.rest.is_empty() {
             return Err(self.invalid(format!("expected `{close}`, found the end")));
         }
-        Ok(ends)
+        Ok(is_at_close)
     }
 
     fn invalid(&self, why: String) -> HistoryError {

@@ -298,6 +298,7 @@ impl History {
     /// as concurrent: beginnings are placed before ends. Corrects revisions and key counts for the changes in
     /// `left_out`.
     pub fn merge(parts: Vec<History>, left_out: &LeftOut) -> History {
+        // Each event is (time, 0 for a beginning or 1 for an end, position of the beginning, operation if it begins).
         let mut events = Vec::new();
         let mut merged = History::new();
         for (key, value) in parts.iter().flat_map(|part| &part.initial) {
@@ -382,7 +383,7 @@ mod tests {
         let id = two.invoke(7, 2, vec![Verb::Count]);
         two.end(9, id, Outcome::Unknown);
         let merged = History::merge(vec![two, one], &LeftOut::default());
-        let [first, second] = merged.operations() else { panic!("two operations") };
+        let [first, second] = merged.operations() else { panic!("the merged history must have two operations") };
         assert_eq!((first.process, second.process), (1, 2));
         assert!(second.began < first.ended.unwrap(), "operations with equal timestamps are concurrent");
         assert_eq!(first.outcome, Outcome::NotDone);

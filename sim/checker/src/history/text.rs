@@ -125,8 +125,9 @@ impl std::str::FromStr for History {
                 Line::Fail { id, time } => (id, time, Outcome::NotDone),
                 Line::Info { id, time } => (id, time, Outcome::Unknown),
             };
-            let begun = ids.get_mut(&id).ok_or_else(|| invalid(format!("operation {id} ends before it begins")))?;
-            let history_id = begun.take().ok_or_else(|| invalid(format!("operation {id} ends a second time")))?;
+            let pending_id =
+                ids.get_mut(&id).ok_or_else(|| invalid(format!("operation {id} ends before it begins")))?;
+            let history_id = pending_id.take().ok_or_else(|| invalid(format!("operation {id} ends a second time")))?;
             history.end(time, history_id, outcome);
         }
         Ok(history)

@@ -32,11 +32,11 @@ pub enum OrderError {
 /// `budget` limits the steps of the search in each component.
 pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usize>, bool), OrderError> {
     let mut components = component::divide(history).map_err(OrderError::Undecided)?;
-    let mut searched = false;
+    let mut used_search = false;
     let mut undecided = None;
     let mut orders = Vec::with_capacity(components.len());
     for component in &mut components {
-        match order_component(component, method, budget, &mut searched) {
+        match order_component(component, method, budget, &mut used_search) {
             Ok(order) => orders.push(order),
             Err(OrderError::Undecided(why)) => undecided = Some(why),
             Err(illegal) => return Err(illegal),
@@ -44,7 +44,7 @@ pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usiz
     }
     match undecided {
         Some(why) => Err(OrderError::Undecided(why)),
-        None => Ok((merge_orders(history, orders), searched)),
+        None => Ok((merge_orders(history, orders), used_search)),
     }
 }
 
@@ -52,7 +52,7 @@ fn order_component(
     component: &mut Component<'_>,
     method: Method,
     budget: u64,
-    searched: &mut bool,
+    used_search: &mut bool,
 ) -> Result<Vec<usize>, OrderError> {
     if method != Method::Search
         && let Some(result) = zones::order(component)
@@ -64,7 +64,7 @@ fn order_component(
             "the zones layer needs reads and writes of one key, with unique values".into(),
         ));
     }
-    *searched = true;
+    *used_search = true;
     match Search::run(component, budget.min(search::STEPS_MAX)) {
         SearchResult::Order(order) => Ok(order),
         SearchResult::NoOrder(id) => Err(OrderError::Illegal(vec![id], Layer::Search)),

@@ -199,12 +199,12 @@ impl<'h> Keys<'h> {
 
     /// Checks that no reply can have been truncated for lack of space, because truncation is not modelled here.
     fn check_reply_size(&self) -> Result<(), String> {
-        let pairs = if self.prefixes.is_empty() { 1 } else { self.parents.len() };
+        let pairs_max = if self.prefixes.is_empty() { 1 } else { self.parents.len() };
         let reply_bytes = self
             .longest_value_bytes
             .saturating_add(self.longest_key_bytes + 32)
             .saturating_mul(self.verbs_max)
-            .saturating_mul(pairs);
+            .saturating_mul(pairs_max);
         if reply_bytes < REPLY_BYTES_MAX {
             Ok(())
         } else {
@@ -355,8 +355,8 @@ impl<'h> Compiler<'_, 'h> {
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.verbs.push(CompiledVerb::Key(0, Action::Impossible));
         } else {
-            // The outcome is unknown and there is only one verb, so the search can leave out this verb by leaving out
-            // the whole operation.
+            // A verb is optional if the outcome is unknown and the operation has no other verb. The search can then
+            // leave out the verb by leaving out the whole operation.
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
                 let compiled_verb = self.compiled_verb(
@@ -484,9 +484,9 @@ struct Classes<'h> {
 
 impl<'h> Classes<'h> {
     fn of(&mut self, verbs: &[CompiledVerb<'h>]) -> u32 {
-        let (seen, written) = match verbs {
+        let (expected_value, written) = match verbs {
             [CompiledVerb::Key(_, Action::Put(value))] => (NONE, *value),
-            [CompiledVerb::Key(_, Action::Swap(seen, value))] => (*seen, *value),
+            [CompiledVerb::Key(_, Action::Swap(expected_value, value))] => (*expected_value, *value),
             _ => {
                 if let Some(class) = self.complex_classes.get(verbs) {
                     return *class;
@@ -504,20 +504,20 @@ impl<'h> Classes<'h> {
                 self.table[at] = entry;
             }
         }
-        let at = self.find_slot(seen, written);
+        let at = self.find_slot(expected_value, written);
         if self.table[at].2 == NONE {
-            self.table[at] = (seen, written, self.count);
+            self.table[at] = (expected_value, written, self.count);
             self.count += 1;
             self.table_entries += 1;
         }
         self.table[at].2
     }
 
-    fn find_slot(&self, seen: u32, written: u32) -> usize {
+    fn find_slot(&self, expected_value: u32, written: u32) -> usize {
         let mask = self.table.len() - 1;
-        let hash = (u64::from(seen) << 32 | u64::from(written)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let hash = (u64::from(expected_value) << 32 | u64::from(written)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let mut at = hash as usize & mask;
-        while self.table[at].2 != NONE && (self.table[at].0, self.table[at].1) != (seen, written) {
+        while self.table[at].2 != NONE && (self.table[at].0, self.table[at].1) != (expected_value, written) {
             at = (at + 1) & mask;
         }
         at

@@ -109,12 +109,12 @@ impl<'h> Reduction<'h> {
         while chunk_size > 0 && self.work < WORK_MAX {
             let mut whole: Vec<usize> =
                 (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Whole).collect();
-            let writes = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
+            let is_write = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
                 RemoveFirst::Earliest => {}
                 RemoveFirst::Latest => whole.reverse(),
-                RemoveFirst::Reads => whole.sort_by_key(writes),
-                RemoveFirst::Writes => whole.sort_by_key(|id| !writes(id)),
+                RemoveFirst::Reads => whole.sort_by_key(is_write),
+                RemoveFirst::Writes => whole.sort_by_key(|id| !is_write(id)),
             }
             for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
@@ -153,7 +153,7 @@ impl<'h> Reduction<'h> {
 
     fn finish(self, layer: Layer) -> Illegal {
         let (shrunk, operations) = self.build(&self.inclusions);
-        let unknown = self.inclusions.iter().filter(|it| **it == Inclusion::Unknown).count();
+        let unknown_count = self.inclusions.iter().filter(|it| **it == Inclusion::Unknown).count();
         let finding = match naive::order_within(&shrunk, STATES_MAX) {
             Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
             Err(naive::OrderError::Undecided(_)) => {
@@ -161,9 +161,9 @@ impl<'h> Reduction<'h> {
             }
             Ok(order) => panic!("a search found no order, yet there is {order:?} of\n{shrunk}"),
         };
-        let caveat = match unknown {
+        let caveat = match unknown_count {
             0 => String::new(),
-            _ => format!(", even if {unknown} of them took effect at any time after they began, or never"),
+            _ => format!(", even if {unknown_count} of them took effect at any time after they began, or never"),
         };
         Illegal { operations, why: format!("{finding}{caveat}, whatever the others do"), layer }
     }

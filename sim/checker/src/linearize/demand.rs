@@ -140,7 +140,7 @@ impl Demand {
     /// `is_required` says whether the operation counts in `required_readers`.
     pub fn update_counts(&mut self, op: usize, is_taken: bool, is_required: bool) {
         let [reads_at, writes_at, wildcards_at] = self.ranges[op];
-        let next = self.ranges[op + 1][0];
+        let end = self.ranges[op + 1][0];
         let adjust = |count: &mut u32| *count = if is_taken { *count - 1 } else { *count + 1 };
         for position in reads_at..writes_at {
             let value = self.values[position as usize] as usize;
@@ -151,7 +151,7 @@ impl Demand {
         }
         (writes_at..wildcards_at)
             .for_each(|position| adjust(&mut self.producers[self.values[position as usize] as usize]));
-        (wildcards_at..next).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
+        (wildcards_at..end).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
     /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
@@ -180,8 +180,9 @@ impl Demand {
 
     /// Whether some operation must observe this value, but no operation can write it any more.
     pub fn is_unsatisfiable(&self, values: &Values<'_>, value: u32) -> bool {
-        let demanded = self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0);
-        demanded
+        let is_required =
+            self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0);
+        is_required
             && !self.has_appends
             && self.producers[value as usize] == 0
             && self.wildcards[self.key(values, value)] == 0
@@ -193,12 +194,12 @@ impl Demand {
 
     /// Whether replacing `old` with `new` leaves some operation without the value that it must observe.
     pub fn is_lost(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
-        let lost = |value: u32| {
+        let is_irreplaceable = |value: u32| {
             self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0)
                 && self.producers[value as usize] == 0
         };
         if !self.has_appends {
-            return lost(old) && self.wildcards[self.key(values, old)] == 0;
+            return is_irreplaceable(old) && self.wildcards[self.key(values, old)] == 0;
         }
         let (key, from, to) = values.reachable_range(old);
         if self.wildcards[key as usize] > 0 {
@@ -206,8 +207,8 @@ impl Demand {
         }
         let (_, kept_from, kept_to) = values.reachable_range(new);
         let mut positions = (from..to).filter(|position| !(kept_from..kept_to).contains(position));
-        lost(old) && old == Values::missing(key)
-            || positions.any(|position| lost(values.observed_numbers(key)[position as usize]))
+        is_irreplaceable(old) && old == Values::missing(key)
+            || positions.any(|position| is_irreplaceable(values.observed_numbers(key)[position as usize]))
     }
 
     /// The earliest deadline, at or after `now`, among the operations that must observe `value`.

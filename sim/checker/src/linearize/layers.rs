@@ -163,7 +163,7 @@ fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut 
 #[test]
 fn removing_unobservable_writes_keeps_the_verdict() {
     use super::{contradiction::Inclusion, unseen::leave_out_unseen};
-    let (mut left_out, mut illegal) = (0, 0);
+    let (mut reduced_count, mut illegal_count) = (0, 0);
     for seed in 0..12_000 {
         let (_, generator) = MODELS[seed as usize % MODELS.len()];
         let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);
@@ -187,8 +187,11 @@ fn removing_unobservable_writes_keeps_the_verdict() {
         };
         let legal = is_legal(&original);
         assert_eq!(is_legal(&reduced), legal, "seed {seed}: {original:?}, then {reduced:?}\n{history}");
-        illegal += u32::from(!legal);
-        left_out += u32::from(original != reduced);
+        illegal_count += u32::from(!legal);
+        reduced_count += u32::from(original != reduced);
     }
-    assert!(left_out > 1000 && illegal > 500, "{left_out} with something left out, {illegal} illegal");
+    assert!(
+        reduced_count > 1000 && illegal_count > 500,
+        "{reduced_count} with something left out, {illegal_count} illegal"
+    );
 }

@@ -154,19 +154,19 @@ pub fn shrink_contradiction(history: &History, illegal: Illegal) -> Illegal {
 
 /// Like [`check`], but does not reduce a contradiction: a rejection only gives the point where every order gets stuck.
 pub fn decide(history: &History) -> Verdict {
-    let undecided = match revision::order(history) {
+    let why_undecided = match revision::order(history) {
         Ok(order) => return certified_verdict(history, Layer::Revision, order),
         Err(revision::OrderError::Illegal(illegal)) => return Verdict::Illegal(illegal),
         Err(revision::OrderError::Undecided(why)) => why,
     };
     match blackbox::order(history, blackbox::Method::Any, u64::MAX) {
-        Ok((order, searched)) => {
-            let layer = if searched { Layer::Search } else { Layer::Zones };
+        Ok((order, used_search)) => {
+            let layer = if used_search { Layer::Search } else { Layer::Zones };
             match certify(history, &order) {
                 Ok(()) => Verdict::Ok { layer, order },
                 // The zones and search layers ignore revisions, so their order might be wrong if the history contains
                 // revisions.
-                Err(_) if has_revisions(history) => Verdict::Unknown { why: undecided },
+                Err(_) if has_revisions(history) => Verdict::Unknown { why: why_undecided },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
                 }
@@ -176,7 +176,7 @@ pub fn decide(history: &History) -> Verdict {
             let why = "every order gets stuck at the end of the last of these operations".into();
             Verdict::Illegal(Illegal { operations, why, layer })
         }
-        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{undecided}; {why}") },
+        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{why_undecided}; {why}") },
     }
 }
 
@@ -212,11 +212,11 @@ fn certified_verdict(history: &History, layer: Layer, order: Vec<usize>) -> Verd
 pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);
-    let mut seen = vec![false; operations.len()];
+    let mut is_in_order = vec![false; operations.len()];
     let mut last_begun: Option<usize> = None;
     for (position, &id) in order.iter().enumerate() {
         let operation = &operations[id];
-        if std::mem::replace(&mut seen[id], true) {
+        if std::mem::replace(&mut is_in_order[id], true) {
             return Err(Illegal {
                 operations: vec![id],
                 why: "an operation takes effect twice".into(),
@@ -243,7 +243,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
         replay.step(id).map_err(|mismatch| mismatch.explain(history, &order[..position]))?;
     }
     let missing_from_order =
-        (0..operations.len()).find(|id| !seen[*id] && matches!(operations[*id].outcome, Outcome::Done { .. }));
+        (0..operations.len()).find(|id| !is_in_order[*id] && matches!(operations[*id].outcome, Outcome::Done { .. }));
     match missing_from_order {
         Some(id) => Err(Illegal {
             operations: vec![id],

@@ -64,11 +64,13 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
             return Err(OrderError::Illegal(Illegal { operations: vec![other, id], why, layer: Layer::Revision }));
         }
     }
-    let unknown = operations.iter().filter(|operation| may_fill(operation)).count();
-    let (last, highest_id) = highest;
-    if last > (writers.len() + unknown) as u64 {
+    let unknown_writes = operations.iter().filter(|operation| may_fill(operation)).count();
+    let (last_revision, highest_id) = highest;
+    if last_revision > (writers.len() + unknown_writes) as u64 {
         let (writers, id) = (writers.len(), highest_id.expect("some operation has the highest revision"));
-        let why = format!("revision {last} is shown; {writers} changes are known and {unknown} more are possible");
+        let why = format!(
+            "revision {last_revision} is shown; {writers} changes are known and {unknown_writes} more are possible"
+        );
         return Err(OrderError::Illegal(Illegal { operations: vec![id], why, layer: Layer::Revision }));
     }
     if let Some(id) = writers.get(&0) {
@@ -77,8 +79,8 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     }
     readers.sort_unstable();
     let mut readers = readers.into_iter().peekable();
-    let mut steps = Vec::with_capacity(operations.len() + unknown);
-    for revision in 0..=last {
+    let mut steps = Vec::with_capacity(operations.len() + unknown_writes);
+    for revision in 0..=last_revision {
         if revision > 0 {
             steps.push(writers.get(&revision).map_or(Step::Gap(revision), |id| Step::Known(*id)));
         }
@@ -159,7 +161,7 @@ impl<'a> Search<'a> {
                 Step::Gap(revision) => self.fill(at, revision, 0, self.replay.savepoint()),
             };
             if !advanced && !self.backtrack() {
-                let (_, illegal) = self.farthest_contradiction.expect("a search ends at a contradiction");
+                let (_, illegal) = self.farthest_contradiction.expect("a failed search has recorded a contradiction");
                 return Err(OrderError::Illegal(illegal));
             }
             if self.replay.steps > budget {
@@ -270,14 +272,14 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             }
         });
     }
-    let unknown: Vec<usize> = (0..operations.len()).filter(|id| may_fill(&operations[*id])).collect();
+    let unknown_writes: Vec<usize> = (0..operations.len()).filter(|id| may_fill(&operations[*id])).collect();
     let is_candidate = |id: &usize, deadline: u64, evidence: &Evidence<'_>| {
         let operation = &operations[*id];
         operation.began.event < deadline && evidence.iter().all(|(key, value)| could_write(operation, key, *value))
     };
     let mut fillers: BTreeMap<u64, Vec<usize>> = (gaps.iter())
         .map(|(revision, (deadline, evidence))| {
-            (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
+            (*revision, unknown_writes.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
     // An operation that fits the evidence for some gap might be needed there. So gaps without evidence try such

@@ -188,8 +188,8 @@ impl<'c, 'h> Search<'c, 'h> {
             match self.next_choice() {
                 Some(position) => (event, state) = position,
                 None => {
-                    let stuck = self.events[self.farthest_event] & !END_BIT;
-                    return SearchResult::NoOrder(self.component.ops[stuck as usize].id);
+                    let stuck_op = self.events[self.farthest_event] & !END_BIT;
+                    return SearchResult::NoOrder(self.component.ops[stuck_op as usize].id);
                 }
             }
         }
@@ -449,9 +449,9 @@ impl<'c, 'h> Search<'c, 'h> {
         self.flip_taken(op);
         self.undo_log.push(UndoEntry::SilentEnd(op as u32));
         let may_be_current = |value: u32| !self.component.is_register || value == state;
-        let lost =
+        let is_unsatisfiable =
             |value: &u32| !may_be_current(*value) && self.demand.is_unsatisfiable(&self.component.values, *value);
-        (!self.demand.written_values(op).iter().any(lost)).then_some(state)
+        (!self.demand.written_values(op).iter().any(is_unsatisfiable)).then_some(state)
     }
 
     fn take(&mut self, op: usize) {
@@ -465,8 +465,8 @@ impl<'c, 'h> Search<'c, 'h> {
         if self.known_outcome[word] & bit != 0 {
             self.hash ^= mix(op as u64);
         }
-        let is_counted = self.known_outcome[word] & bit != 0 && self.silent[word] & bit == 0;
-        self.demand.update_counts(op, self.taken[word] & bit != 0, is_counted);
+        let is_required = self.known_outcome[word] & bit != 0 && self.silent[word] & bit == 0;
+        self.demand.update_counts(op, self.taken[word] & bit != 0, is_required);
     }
 
     fn mark_silent(&mut self, op: usize) {

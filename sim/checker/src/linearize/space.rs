@@ -49,7 +49,7 @@ impl Space {
     pub fn step(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
         if self.is_register {
             let CompiledVerb::Key(key, action) = component.verbs[component.ops[op].verbs.0 as usize] else {
-                unreachable!()
+                unreachable!("each operation of a register is one verb on its key")
             };
             return apply(&mut component.values, key, action, state);
         }

@@ -51,13 +51,13 @@ impl Sample {
     /// Generates a sample with a custom request generator, which receives the request number.
     pub(super) fn of(seed: u64, count: usize, draw_request: fn(&mut Random, usize) -> Vec<Verb>) -> Sample {
         let mut draw = Random::new(seed);
-        let (spread, unknown_percent, not_done_percent) = (1 + draw.below(40), draw.below(30), draw.below(15));
+        let (delay_spread, unknown_percent, not_done_percent) = (1 + draw.below(40), draw.below(30), draw.below(15));
         let mut planned: Vec<PlannedOperation> = Vec::new();
         let mut effect_times = Vec::new();
         for id in 0..count {
             let began = 10 * (draw.below(count * 10) as u64);
-            let effect_time = began + 1 + draw.below(spread * 10) as u64;
-            let ended = effect_time + 1 + draw.below(spread * 10) as u64;
+            let effect_time = began + 1 + draw.below(delay_spread * 10) as u64;
+            let ended = effect_time + 1 + draw.below(delay_spread * 10) as u64;
             let request = draw_request(&mut draw, id);
             let outcome = Outcome::Unknown;
             planned.push(PlannedOperation { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
@@ -426,8 +426,8 @@ fn search_over_budget_is_undecided() {
     let written = || done(Answer::Written { modified: None });
     let history = history((0..30).map(|at| (at, Some(40 + at), put(["a", "b"][at as usize % 2]), written())).collect());
     assert!(check(&history).is_ok());
-    let cut_short = blackbox::order(&history, blackbox::Method::Search, 3);
-    assert!(matches!(cut_short, Err(blackbox::OrderError::Undecided(why)) if why.contains("30 operations")));
+    let over_budget = blackbox::order(&history, blackbox::Method::Search, 3);
+    assert!(matches!(over_budget, Err(blackbox::OrderError::Undecided(why)) if why.contains("30 operations")));
 }
 
 /// Checks that 10,000 operations are decided by a layer that needs a single pass. The test measures no time, because a

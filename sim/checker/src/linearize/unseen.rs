@@ -107,14 +107,15 @@ impl<'h> KeyAccesses<'h> {
         for access in self.accesses.iter().filter(|access| !access.observes_mismatch) {
             access.observes.into_iter().for_each(|value| *use_counts.entry(value).or_default() += 1);
         }
-        let mentioned: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
+        let observed_values: BTreeSet<Option<&Data>> =
+            self.accesses.iter().filter_map(|access| access.observes).collect();
         let mut equal_writes: BTreeMap<(Option<Option<&Data>>, Option<&Data>), usize> = BTreeMap::new();
         let old_len = self.accesses.len();
         // The accesses are sorted by start time.
         self.accesses.retain(|access| {
             let Some(value) = access.writes.filter(|_| access.is_unknown) else { return true };
             // Values that no operation reads or expects are interchangeable, so they are counted together.
-            let value = Some(value).filter(|value| mentioned.contains(&Some(value)));
+            let value = Some(value).filter(|value| observed_values.contains(&Some(value)));
             let last_use = value.map_or(last_mismatch_deadline, |value| {
                 last_uses.get(&Some(value)).copied().unwrap_or(last_mismatch_deadline)
             });

@@ -134,8 +134,8 @@ impl<'a> Values<'a> {
     pub fn reachable_range(&self, value: u32) -> (u32, u32, u32) {
         if value < 2 * self.key_count {
             let key = value / 2;
-            let all = if self.is_junk(value) { 0 } else { self.sorted[key as usize].len() as u32 };
-            return (key, 0, all);
+            let reachable_count = if self.is_junk(value) { 0 } else { self.sorted[key as usize].len() as u32 };
+            return (key, 0, reachable_count);
         }
         let Node { key, from, to, .. } = self.nodes[(value - 2 * self.key_count) as usize];
         (key, from, to)
@@ -216,10 +216,10 @@ impl<'a> Values<'a> {
         if !strings.get(first).is_some_and(|string| string[length..].starts_with(suffix)) {
             return Self::junk(key);
         }
-        let matching = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
+        let match_count = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
         let (first, length) = ((from + first) as u32, (length + suffix.len()) as u32);
         *self.numbers.entry((key, first, length)).or_insert_with(|| {
-            self.nodes.push(Node { key, from: first, to: first + matching as u32, length });
+            self.nodes.push(Node { key, from: first, to: first + match_count as u32, length });
             2 * self.key_count + self.nodes.len() as u32 - 1
         })
     }

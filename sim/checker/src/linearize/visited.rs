@@ -26,7 +26,7 @@ impl Visited {
     }
 
     /// Whether a visited state equals or dominates this one; if not, stores this one. `sets` holds three bit sets: the
-    /// operations in effect, those that may end silently, and those with a known outcome. `taken_hash` covers the
+    /// operations in effect, those that may end silently, and those with a known outcome. `taken_hash` is a hash of the
     /// operations that are in effect and have a known outcome.
     pub fn check_and_insert(&mut self, event: usize, key_state: u32, taken_hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;

@@ -100,7 +100,7 @@ pub const GATEWAY_PREFIX: &str = "gateway_";
 
 /// The position of a limit in [`LOWERED`].
 pub fn position(key: &str) -> usize {
-    LOWERED.iter().position(|limit| limit.key == key).expect("every limit has a row")
+    LOWERED.iter().position(|limit| limit.key == key).expect("every limit is listed in `LOWERED`")
 }
 
 #[cfg(test)]

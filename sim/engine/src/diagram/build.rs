@@ -173,8 +173,8 @@ impl Builder {
             self.add_span(lane, LaneState::Paused, (since, end), "paused".to_string(), None);
         }
         for node in 0..self.nodes {
-            for disk in [false, true] {
-                self.end_slowdown(end, NodeId(node), disk);
+            for is_disk in [false, true] {
+                self.end_slowdown(end, NodeId(node), is_disk);
             }
         }
         self.close_cuts(end, |_| true);
@@ -355,8 +355,8 @@ impl Builder {
             (LaneState::Stands, member.candidate.take(), "candidate for"),
             (LaneState::Leads, member.leads.take(), "leads"),
         ];
-        for (state, begun, text) in ended {
-            if let Some((from, view)) = begun {
+        for (state, start_and_view, text) in ended {
+            if let Some((from, view)) = start_and_view {
                 let position = self.view_position(view);
                 self.add_span(node.0, state, (from, at), format!("{text} {view}"), Some(position));
             }
@@ -394,17 +394,24 @@ impl Builder {
                 self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             Note::SteppedDown { view, .. } => {
-                let led = member.leads.take_if(|(_, led)| led == view);
+                let leadership = member.leads.take_if(|(_, leadership)| leadership == view);
                 let candidacy = member.candidate.take_if(|(_, candidacy)| candidacy == view);
-                self.end_view_state(at, node, LaneState::Leads, led, "leads");
+                self.end_view_state(at, node, LaneState::Leads, leadership, "leads");
                 self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             _ => {}
         }
     }
 
-    fn end_view_state(&mut self, at: u64, node: NodeId, state: LaneState, begun: Option<(u64, View)>, text: &str) {
-        if let Some((from, view)) = begun {
+    fn end_view_state(
+        &mut self,
+        at: u64,
+        node: NodeId,
+        state: LaneState,
+        start_and_view: Option<(u64, View)>,
+        text: &str,
+    ) {
+        if let Some((from, view)) = start_and_view {
             let position = self.view_position(view);
             self.add_span(node.0, state, (from, at), format!("{text} {view}"), Some(position));
         }
@@ -443,16 +450,16 @@ impl Builder {
                         .iter()
                         .all(|(a, b)| *a >= member_count || *b >= member_count || is_healed(*a) && is_healed(*b))
                 });
-                for (node, disk) in healed.iter().flat_map(|node| [(node, false), (node, true)]) {
-                    self.end_slowdown(at, node, disk);
+                for (node, is_disk) in healed.iter().flat_map(|node| [(node, false), (node, true)]) {
+                    self.end_slowdown(at, node, is_disk);
                 }
                 self.add_mark(at, None, "healed", 1, event.to_string());
             }
             TraceEvent::Slowed { node, what, by } => {
-                let disk = *what == Component::Disk;
-                self.end_slowdown(at, *node, disk);
+                let is_disk = *what == Component::Disk;
+                self.end_slowdown(at, *node, is_disk);
                 if *by != Length::ZERO {
-                    self.slowdowns.insert((*node, disk), (at, *by));
+                    self.slowdowns.insert((*node, is_disk), (at, *by));
                 }
             }
             TraceEvent::Fault { node, text } => self.add_mark(at, Some(node.0), text.label, 1, event.to_string()),
@@ -485,9 +492,9 @@ impl Builder {
         }
     }
 
-    fn end_slowdown(&mut self, at: u64, node: NodeId, disk: bool) {
-        if let Some((from, by)) = self.slowdowns.remove(&(node, disk)) {
-            let text = format!("{} slower by {by}", if disk { "disk" } else { "links" });
+    fn end_slowdown(&mut self, at: u64, node: NodeId, is_disk: bool) {
+        if let Some((from, by)) = self.slowdowns.remove(&(node, is_disk)) {
+            let text = format!("{} slower by {by}", if is_disk { "disk" } else { "links" });
             self.add_span(node.0, LaneState::Slow, (from, at), text, None);
         }
     }

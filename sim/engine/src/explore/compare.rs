@@ -23,9 +23,9 @@ pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Env
     let messages: Vec<u32> = messages.collect();
     // Each pair receives a different subset of the messages, so that all pairs together cover every message.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
-    let received = messages.iter().skip(kept_id as usize % stride).step_by(stride);
-    let received = received.map(|message| tables.receive(kept_id, *message));
-    for code in summary.local_events().chain(crash).chain(read).chain(received) {
+    let deliveries = messages.iter().skip(kept_id as usize % stride).step_by(stride);
+    let deliveries = deliveries.map(|message| tables.receive(kept_id, *message));
+    for code in summary.local_events().chain(crash).chain(read).chain(deliveries) {
         let event = tables.event(code);
         let [one, other] = [&tables.members[kept_id as usize], member].map(|member| tables.results(member, code, env));
         if one.len() != other.len() || one.iter().zip(&other).any(|(one, other)| !is_alike(one, other)) {

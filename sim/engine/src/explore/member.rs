@@ -287,7 +287,7 @@ impl ExploredMember {
 
     /// Completes the disk operation at `position` in `pending`.
     fn complete(&mut self, position: usize, sent: &mut Vec<Sent>) {
-        let (op, action) = self.pending.remove(position).expect("the operation is pending");
+        let (op, action) = self.pending.remove(position).expect("the position is within `pending`");
         self.record_trace_event(|member| TraceEvent::Synced {
             node: member.id,
             incarnation: member.incarnation_number(),
@@ -503,8 +503,10 @@ impl ExploredMember {
         let promised = View { round: view.round - 1, node: NodeId(NodeId::LIMIT - 1) };
         // Each peer may reply twice, because a reply with a higher promise restarts the pre-vote for the next view.
         for peer in others().chain(others()) {
-            if let Some(asked) = self.pre_vote.filter(|asked| *asked <= view && self.candidate_view < view) {
-                let message = PeerMessage::PreVoteReply { view: asked, missing_leader: true, promised };
+            if let Some(pre_vote_view) =
+                self.pre_vote.filter(|pre_vote_view| *pre_vote_view <= view && self.candidate_view < view)
+            {
+                let message = PeerMessage::PreVoteReply { view: pre_vote_view, missing_leader: true, promised };
                 self.feed(Input::Peer { from: peer, message }, sent);
             }
         }
@@ -514,7 +516,7 @@ impl ExploredMember {
     /// The possible states of the member after a crash: one for each subset of the pending disk operations that could
     /// have completed.
     fn crash_outcomes(&self, is_last_crash: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
-        let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
+        let mut outcomes_by_completed_ops: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut worklist = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
         while let Some((completed, state, sent)) = worklist.pop() {
             for position in 0..state.pending.len() {
@@ -524,9 +526,12 @@ impl ExploredMember {
                 state.complete(position, &mut sent);
                 worklist.push((completed, state, sent));
             }
-            found.entry(completed).or_insert((state.disk, state.record, sent));
+            outcomes_by_completed_ops.entry(completed).or_insert((state.disk, state.record, sent));
         }
-        found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, is_last_crash, env)).collect()
+        outcomes_by_completed_ops
+            .into_values()
+            .map(|(disk, record, sent)| self.restarted(disk, record, sent, is_last_crash, env))
+            .collect()
     }
 
     fn restarted(

@@ -218,7 +218,7 @@ impl Search {
     /// error describes how two merged members differ.
     pub fn check(&self) -> Result<Check, String> {
         let compare = |merged_samples: &[(u32, ExploredMember)]| {
-            merged_samples.iter().try_for_each(|(into, member)| compare(&self.tables, *into, member, &self.env))
+            merged_samples.iter().try_for_each(|(kept_id, member)| compare(&self.tables, *kept_id, member, &self.env))
         };
         in_parallel(self.jobs, &self.merged_samples, 1, compare).into_iter().collect::<Result<(), _>>()?;
         let mut pruned: Vec<Key> = self.pruned.keys().copied().collect();
@@ -273,11 +273,11 @@ impl Search {
             let results = in_parallel(self.jobs, steps, 8, compute);
             for (key, results) in steps.iter().zip(results.into_iter().flatten()) {
                 let (merges, merged_samples) = (&mut self.merges, &mut self.merged_samples);
-                self.tables.insert_step(*key, results, &self.setup, &mut |into, member| {
+                self.tables.insert_step(*key, results, &self.setup, &mut |kept_id, member| {
                     *merges += 1;
                     // Samples are taken throughout the search, not only at its beginning.
                     if merges.is_power_of_two() || *merges % 64 == 0 && merged_samples.len() < MERGED_SAMPLES_MAX {
-                        merged_samples.push((into, member));
+                        merged_samples.push((kept_id, member));
                     }
                 });
             }
@@ -325,16 +325,16 @@ impl Search {
         let (missing_at_start, mut step, mut messages) = (missing.len(), 0, Vec::new());
         let member_count = usize::from(self.setup.cluster.nodes);
         let mut try_step = |events: &[(usize, EventCode)]| {
-            let unknown = events.iter().map(|(member, code)| key(state.members[*member], *code));
-            let unknown = unknown.filter(|key| tables.step_of(*key).is_none());
+            let uncomputed = events.iter().map(|(member, code)| key(state.members[*member], *code));
+            let uncomputed = uncomputed.filter(|key| tables.step_of(*key).is_none());
             let missing_before = missing.len();
-            missing.extend(unknown);
+            missing.extend(uncomputed);
             if missing.len() > missing_before {
                 return;
             }
             let outcomes = |position: usize| {
                 let (member, code) = events[position];
-                (member, tables.step(state.members[member], code).expect("missing steps have caused an early return"))
+                (member, tables.step(state.members[member], code).expect("every step is computed at this point"))
             };
             // Only the first member in `events` can have several results.
             for variant in 0..outcomes(0).1.len() {

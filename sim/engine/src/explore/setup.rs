@@ -88,8 +88,8 @@ impl Setup {
         let to_views = |order: Vec<u8>| {
             order.into_iter().zip(1..).map(|(node, round)| View { round, node: NodeId(node) }).collect()
         };
-        let one_round = || Vec::from([0, 1].map(|node| View { round: 1, node: NodeId(node) }));
-        let tie = (views == 2 && cluster.nodes > 1).then(one_round);
+        let same_round_views = || Vec::from([0, 1].map(|node| View { round: 1, node: NodeId(node) }));
+        let tie = (views == 2 && cluster.nodes > 1).then(same_round_views);
         orders.into_iter().map(to_views).chain(tie).map(setup).collect()
     }
 
@@ -148,19 +148,19 @@ impl Setup {
 /// candidate before the change are kept. Member names matter here, because n0 proposes the change and the last initial
 /// member leaves.
 fn orders_with_change(cluster: &Cluster, election_count: u8) -> Vec<Vec<View>> {
-    let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
-    let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
+    let (old_members, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
+    let new_members: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
     // The first round of the new epoch belongs to the leader that ends the old epoch.
     let first_new_round = View::first_of(Epoch(1)).round + 1;
     let mut orders: Vec<Vec<View>> = Vec::from([Vec::new()]);
     for _ in 0..election_count {
         let extensions = |order: Vec<View>| {
             let last_round = order.last().map_or(0, |view| view.round);
-            let old = before
+            let old = old_members
                 .iter()
                 .filter(|_| last_round < first_new_round)
                 .map(|node| View { round: last_round + 1, node: *node });
-            let new = after.iter().map(|node| View { round: last_round.max(first_new_round) + 1, node: *node });
+            let new = new_members.iter().map(|node| View { round: last_round.max(first_new_round) + 1, node: *node });
             old.chain(new).map(|view| [&order[..], &[view]].concat()).collect::<Vec<_>>()
         };
         orders = orders.into_iter().flat_map(extensions).collect();

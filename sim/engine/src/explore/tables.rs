@@ -273,7 +273,7 @@ impl Tables {
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
         // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
         let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_in_epoch() == 1;
-        let has_ended_reads = setup.reads > 0
+        let has_answered_all_reads = setup.reads > 0
             && member.record.reads == setup.reads
             && !member.has_pending_read()
             && member.finding.is_none();
@@ -283,7 +283,7 @@ impl Tables {
             is_out_of_bounds: member.candidate_view > View::ZERO
                 && !is_automatic
                 && !self.views.contains(&member.candidate_view)
-                || has_ended_reads,
+                || has_answered_all_reads,
             is_writing: member.is_writing(),
             accepts_write: member.accepts_requests
                 && !member.has_queued_write()

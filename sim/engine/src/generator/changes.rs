@@ -168,7 +168,7 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     (workload.ops, workload.think) = (workload.ops.max(200), (Span::ZERO, Span::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], level: None };
-    let lagging = *draw.pick(&members);
+    let lagging_member = *draw.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
     let after = Span(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
     let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 4, timeout / 2)));
@@ -176,7 +176,7 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if by_snapshot {
         (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
     }
-    for leader in members.into_iter().filter(|node| *node != lagging) {
+    for leader in members.into_iter().filter(|node| *node != lagging_member) {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
         plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
         let next_view = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
@@ -186,10 +186,10 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
             (MessageKind::Prepare, next_view),
             (MessageKind::Accept, next_view),
         ];
-        let (from, to) = (Some(Endpoint::Node(leader)), Some(Endpoint::Node(lagging)));
-        let late =
+        let (from, to) = (Some(Endpoint::Node(leader)), Some(Endpoint::Node(lagging_member)));
+        let delay_override =
             |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, effect };
-        overrides.extend(late_kinds.map(late));
+        overrides.extend(late_kinds.map(delay_override));
         if by_snapshot {
             let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
             let effect = Delivery::Delay(Span(timeout * 2));
@@ -216,8 +216,8 @@ fn after_election(draw: &mut Draw) -> Condition {
 
 pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
-    let widest = if cluster.index_exclusivity { 32 } else { 64 };
-    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, widest) });
+    let window_max = if cluster.index_exclusivity { 32 } else { 64 };
+    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, window_max) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let quorum = draw.coin().then(|| quorum(draw, cluster.nodes)).filter(|quorum| is_viable(scenario, quorum));
     let level = draw.one_in(4).then_some(iosdb_core::NEWEST_LEVEL);

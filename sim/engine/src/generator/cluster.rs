@@ -82,8 +82,9 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
 /// Draws weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can yield
 /// every legal pair of quorum sizes.
 fn weighted(draw: &mut Draw, nodes: u64) -> QuorumSpec {
-    let equal = draw.coin();
-    let mut weights: Vec<u16> = (0..nodes).map(|_| if equal { 1 } else { draw.range(0, 4) as u16 }).collect();
+    let has_equal_weights = draw.coin();
+    let mut weights: Vec<u16> =
+        (0..nodes).map(|_| if has_equal_weights { 1 } else { draw.range(0, 4) as u16 }).collect();
     // At least one member needs a vote.
     weights[0] = weights[0].max(1);
     let total = weights.iter().copied().map(u64::from).sum();
@@ -152,10 +153,10 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
 
 /// Draws the properties of links. Delays stay well below the election timeout: a cluster that cannot elect a leader
 /// tests little.
-pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
+pub(super) fn links(draw: &mut Draw, timeout: Span, has_faults: bool) -> Links {
     let delay_min = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Span(delay_min), Span(delay_min * draw.range(1, 4))), ..Links::default() };
-    if faults {
+    if has_faults {
         for rate in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
             *rate = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
         }
@@ -165,12 +166,12 @@ pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
     links
 }
 
-pub(super) fn disk(draw: &mut Draw, timeout: Span, faults: bool) -> Disk {
+pub(super) fn disk(draw: &mut Draw, timeout: Span, has_faults: bool) -> Disk {
     let latency_min = draw.log_uniform_nanos(20_000, timeout.0 / 80);
     let mut disk = Disk { latency: (Span(latency_min), Span(latency_min * draw.range(1, 4))), ..Disk::default() };
     disk.lost = *draw.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]);
     disk.torn = *draw.pick(&[0, 200_000, 500_000, 1_000_000]);
-    if faults {
+    if has_faults {
         disk.slow = draw.log_uniform(1_000, 100_000) as u32;
         disk.slow_by = (Span(timeout.0 / 20), Span(draw.log_uniform_nanos(timeout.0 / 10, timeout.0 * 2)));
     }

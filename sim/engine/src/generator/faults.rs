@@ -54,13 +54,13 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     *clocks = nodes.iter().map(|node| (*node, worst_ppm)).collect();
     let splits_clients = cluster.clients > 1 || draw.coin();
     for leader in &nodes {
-        let mut act = |delay: u64, action: Action| {
+        let mut add_line = |delay: u64, action: Action| {
             let (who, event) = (NodeSelector::Node(*leader), EventKind::Leads);
             let delay = Span(delay);
             let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        act(0, Skew { node: Target::It, ppm: Ppm(-worst_ppm) }.into());
+        add_line(0, Skew { node: Target::It, ppm: Ppm(-worst_ppm) }.into());
         let mut others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != leader).collect();
         let mut sides = [vec![Endpoint::Node(*leader)], others.iter().copied().map(Endpoint::Node).collect::<Vec<_>>()];
         if splits_clients {
@@ -74,18 +74,18 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
         if draw.coin() {
             let successor = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
-            act(
+            add_line(
                 at - at / 2,
                 Partition { sides: Sides { groups, oneway: false }, fault_duration: duration.into() }.into(),
             );
             let power = draw.coin();
             for other in others {
                 let downtime = Some(Span(draw.log_uniform_nanos(50_000, 2_000_000)));
-                act(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
+                add_line(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
             }
         }
         let sides = Sides { groups: sides.into(), oneway: draw.one_in(4) };
-        act(at, Partition { sides, fault_duration: duration.into() }.into());
+        add_line(at, Partition { sides, fault_duration: duration.into() }.into());
     }
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));
     workload.ops = 400;
@@ -319,19 +319,19 @@ pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     let (run, target) = (scenario.run.0, Target::Node(node));
-    let mut act = |at: u64, action: Action| {
+    let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
     let copied_at = draw.uniform_nanos(run / 10, run * 6 / 10);
-    act(copied_at, CopyDisk { node: target }.into());
+    add_line(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
     let gap = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
     for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
         at += gap(draw);
         let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
-        act(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());
+        add_line(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());
     }
-    act(at + Span::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
+    add_line(at + Span::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
@@ -372,7 +372,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         PreVoteReply,
     ]);
     let timeout = scenario.cluster.options.election_timeout.0;
-    let late = Span(draw.log_uniform_nanos(timeout / 2, timeout * 4));
+    let copy_delay = Span(draw.log_uniform_nanos(timeout / 2, timeout * 4));
     scenario.overrides.push(Override::Message {
         from: None,
         to: None,
@@ -380,7 +380,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         view: None,
         index: None,
         nth: None,
-        effect: Delivery::Duplicate(late),
+        effect: Delivery::Duplicate(copy_delay),
     });
     if scenario.cluster.nodes > 1 {
         interrupted_leaders(draw, scenario);

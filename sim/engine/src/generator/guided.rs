@@ -39,9 +39,9 @@ pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
     *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }
 
-/// Runs a campaign. `known` holds the states reached before, and the campaign adds the new states to it.
+/// Runs a campaign. `known_states` holds the states reached before, and the campaign adds the new states to it.
 /// `fresh_plan_percent` is the percentage of runs that start with new random faults instead of a kept plan.
-fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &mut BTreeSet<u64>) -> Scenario {
+fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known_states: &mut BTreeSet<u64>) -> Scenario {
     let mut world = World::default();
     let mut corpus: Vec<CorpusEntry> = Vec::new();
     let mut last_productive = base.clone();
@@ -61,7 +61,7 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
         if events > EVENTS_MAX {
             break;
         }
-        let is_new = |step: &&Moment| step.state.is_some_and(|state| known.insert(state));
+        let is_new = |step: &&Moment| step.state.is_some_and(|state| known_states.insert(state));
         let new_state_points: Vec<Point> = steps.iter().filter(is_new).map(|step| Point::of(step, &steps)).collect();
         if !new_state_points.is_empty() {
             last_productive.clone_from(&scenario);
@@ -109,13 +109,13 @@ mod tests {
     fn guided_runs_reach_more_states_than_random_runs() {
         let reached = |fresh_plan_percent: u64| -> usize {
             let campaign = |seed| {
-                let mut known = BTreeSet::new();
+                let mut known_states = BTreeSet::new();
                 let mut base = swarm_or_overload(&mut Draw::new(seed), seed);
                 // Disable these workloads: they would use up the campaign's event budget, and leave few runs to
                 // compare.
                 (base.workload.etcd, base.workload.random_clients) = (Default::default(), 0);
-                campaign(&mut Draw::substream(seed, Substream::Guidance), &base, fresh_plan_percent, &mut known);
-                known.len()
+                campaign(&mut Draw::substream(seed, Substream::Guidance), &base, fresh_plan_percent, &mut known_states);
+                known_states.len()
             };
             (0..3).map(campaign).sum()
         };

@@ -75,8 +75,8 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     let nodes = scenario.cluster.members();
     for _ in 0..draw.range(1, 3) {
         let begin = draw.uniform_nanos(run / 8, run * 7 / 8);
-        let spared = *draw.pick(&nodes);
-        for node in nodes.iter().copied().filter(|node| *node != spared) {
+        let spared_member = *draw.pick(&nodes);
+        for node in nodes.iter().copied().filter(|node| *node != spared_member) {
             let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
             plan_at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
         }

@@ -59,10 +59,10 @@ pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);
     let has_other_writers = workload.lockers > 0 || workload.bank_clients > 0 || workload.random_clients > 0;
     let other_bytes = if has_other_writers { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
-    let history =
+    let history_estimate =
         value_bytes * u64::from(workload.ops) + other_bytes + workload.etcd.unrecorded_calls() * ETCD_CALL_BYTES;
-    let snapshot = value_bytes * u64::from(workload.keys) + history.min(cluster.history_bytes);
-    cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
+    let snapshot_bytes = value_bytes * u64::from(workload.keys) + history_estimate.min(cluster.history_bytes);
+    cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot_bytes / 64) as u32);
 }
 
 #[cfg(test)]

@@ -11,25 +11,25 @@ use iosdb_core::{NodeId, Span, Time};
 /// reconnected then. Otherwise it recurs with probability 1/4.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let fault_duration = fault_duration(draw, duration);
-    let mut ends: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
-    for last in (1..ends.len()).rev() {
-        ends.swap(last, draw.range(0, last as u64) as usize);
+    let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
+    for last in (1..endpoints.len()).rev() {
+        endpoints.swap(last, draw.range(0, last as u64) as usize);
     }
     match draw.range(0, 8) {
         0 => Isolate { node: draw.fault_target(nodes), fault_duration }.into(),
-        1 => Cut { links: vec![(ends[0], ends[1])], fault_duration }.into(),
+        1 => Cut { links: vec![(endpoints[0], endpoints[1])], fault_duration }.into(),
         2 if nodes >= 3 => {
             // A bridge: the last node can reach both sides, which cannot reach each other.
-            let middle = ends.len() / 2;
-            ends.pop();
-            let right = ends.split_off(middle);
-            Partition { sides: Sides { groups: vec![ends, right], oneway: false }, fault_duration }.into()
+            let middle = endpoints.len() / 2;
+            endpoints.pop();
+            let right = endpoints.split_off(middle);
+            Partition { sides: Sides { groups: vec![endpoints, right], oneway: false }, fault_duration }.into()
         }
-        3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &ends), fault_duration }.into(),
-        4..=5 => Cut { links: any_links(draw, &ends), fault_duration }.into(),
+        3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &endpoints), fault_duration }.into(),
+        4..=5 => Cut { links: any_links(draw, &endpoints), fault_duration }.into(),
         shape => {
-            let right = ends.split_off(draw.range(1, u64::from(nodes) - 1) as usize);
-            Partition { sides: Sides { groups: vec![ends, right], oneway: shape == 8 }, fault_duration }.into()
+            let right = endpoints.split_off(draw.range(1, u64::from(nodes) - 1) as usize);
+            Partition { sides: Sides { groups: vec![endpoints, right], oneway: shape == 8 }, fault_duration }.into()
         }
     }
 }
@@ -42,53 +42,58 @@ fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
         return Some(duration).into();
     }
     let times = draw.log_uniform(2, 16) as u32;
-    let hold = Span(draw.log_uniform_nanos(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
-    let gap = Span(draw.log_uniform_nanos(Span::millis(1).0, hold.0.max(Span::millis(2).0)));
-    FaultDuration { time: Some(hold), flap: Some(Flap { times, gap }) }
+    let fault_time =
+        Span(draw.log_uniform_nanos(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
+    let gap = Span(draw.log_uniform_nanos(Span::millis(1).0, fault_time.0.max(Span::millis(2).0)));
+    FaultDuration { time: Some(fault_time), flap: Some(Flap { times, gap }) }
 }
 
 /// All links except those of a ring, for the caller to cut. With probability 1/3 the ring is open (a chain).
 /// Independently, with probability 1/3, it works in one direction only.
-fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
-    let (open, oneway) = (draw.one_in(3), draw.one_in(3));
-    let last = ends.len() - 1;
-    let is_next = |one: usize, other: usize| one + 1 == other || !open && (one, other) == (last, 0);
+fn links_outside_ring(draw: &mut Draw, endpoints: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
+    let (is_chain, oneway) = (draw.one_in(3), draw.one_in(3));
+    let last = endpoints.len() - 1;
+    let is_next = |one: usize, other: usize| one + 1 == other || !is_chain && (one, other) == (last, 0);
     let in_ring = |one: usize, other: usize| is_next(one, other) || !oneway && is_next(other, one);
-    pairs(ends).filter(|((one, _), (other, _))| !in_ring(*one, *other)).map(|((_, from), (_, to))| (from, to)).collect()
+    pairs(endpoints)
+        .filter(|((one, _), (other, _))| !in_ring(*one, *other))
+        .map(|((_, from), (_, to))| (from, to))
+        .collect()
 }
 
 /// A random, non-empty set of directed links.
-fn any_links(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
+fn any_links(draw: &mut Draw, endpoints: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let sparsity = draw.range(2, 5);
-    let mut links = vec![(ends[0], ends[1])];
-    let others = pairs(ends).map(|((_, from), (_, to))| (from, to)).filter(|link| *link != (ends[0], ends[1]));
+    let mut links = vec![(endpoints[0], endpoints[1])];
+    let others =
+        pairs(endpoints).map(|((_, from), (_, to))| (from, to)).filter(|link| *link != (endpoints[0], endpoints[1]));
     links.extend(others.filter(|_| draw.one_in(sparsity)));
     links
 }
 
 /// All ordered pairs of different endpoints, with their positions.
-fn pairs(ends: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, Endpoint))> {
-    let numbered = || ends.iter().copied().enumerate();
+fn pairs(endpoints: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, Endpoint))> {
+    let numbered = || endpoints.iter().copied().enumerate();
     numbered().flat_map(move |from| numbered().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
 }
 
 /// Clogs a few links, or all links to or from one member. Client links can be clogged too.
 pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
     let fault_duration = fault_duration(draw, duration);
-    let mut ends: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
-    let hub = ends.swap_remove(draw.range(0, ends.len() as u64 - 1) as usize);
+    let mut endpoints: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
+    let hub = endpoints.swap_remove(draw.range(0, endpoints.len() as u64 - 1) as usize);
     let links = match draw.range(0, 4) {
-        0 => ends.iter().map(|end| (hub, *end)).collect(),
-        1 => ends.iter().map(|end| (*end, hub)).collect(),
+        0 => endpoints.iter().map(|end| (hub, *end)).collect(),
+        1 => endpoints.iter().map(|end| (*end, hub)).collect(),
         2 => {
             let client = Endpoint::Client(draw.range(0, u64::from(cluster.clients) - 1) as u8);
             if draw.coin() { vec![(hub, client)] } else { vec![(client, hub)] }
         }
         3 => {
-            ends.push(hub);
-            any_links(draw, &ends)
+            endpoints.push(hub);
+            any_links(draw, &endpoints)
         }
-        _ => vec![(hub, *draw.pick(&ends))],
+        _ => vec![(hub, *draw.pick(&endpoints))],
     };
     Clog { links, fault_duration }.into()
 }

@@ -241,8 +241,8 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     short_queues(draw, &kinds, &mut scenario);
     // These draws change the cluster settings, so they come before any dry run.
     scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
-    let versions = &mut Draw::substream(seed, Substream::Upgrades);
-    (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (versions.one_in(8), !versions.one_in(4));
+    let upgrade_draw = &mut Draw::substream(seed, Substream::Upgrades);
+    (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
     limits::keep_snapshots_short(&mut scenario);
     match draw.range(0, 7) {
         0 if !calm => faults_at_points(draw, &mut scenario),
@@ -269,28 +269,28 @@ fn skip_restore_if_faults_target_indexes(scenario: &mut Scenario) {
 }
 
 fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
-    let mut on = || draw.coin() && !calm;
+    let mut draw_enabled = || draw.coin() && !calm;
     FaultKinds {
         calm,
-        links: on(),
-        client_links: on(),
-        partitions: on(),
-        interrupted_leaders: on(),
-        processes: on(),
-        power: on(),
-        crash_mid_step: on(),
-        pauses: on(),
-        disks: on(),
-        disk_errors: on() && on(),
-        full_disks: on() && on(),
-        rot: on(),
-        clocks: on(),
-        slow: on(),
-        clients: on(),
-        clogs: on(),
-        clock_jumps: on() && !has_lease,
-        order: on() && !has_lease,
-        queues: on() && !has_lease,
+        links: draw_enabled(),
+        client_links: draw_enabled(),
+        partitions: draw_enabled(),
+        interrupted_leaders: draw_enabled(),
+        processes: draw_enabled(),
+        power: draw_enabled(),
+        crash_mid_step: draw_enabled(),
+        pauses: draw_enabled(),
+        disks: draw_enabled(),
+        disk_errors: draw_enabled() && draw_enabled(),
+        full_disks: draw_enabled() && draw_enabled(),
+        rot: draw_enabled(),
+        clocks: draw_enabled(),
+        slow: draw_enabled(),
+        clients: draw_enabled(),
+        clogs: draw_enabled(),
+        clock_jumps: draw_enabled() && !has_lease,
+        order: draw_enabled() && !has_lease,
+        queues: draw_enabled() && !has_lease,
     }
 }
 
@@ -381,10 +381,12 @@ fn short_queues(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     }
 }
 
-/// Corrupts messages in transit.
+/// Sometimes makes faulty links corrupt messages in transit.
 fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
-    for (on, network) in [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)] {
-        if on && draw.one_in(6) {
+    for (has_link_faults, network) in
+        [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)]
+    {
+        if has_link_faults && draw.one_in(6) {
             network.damage = draw.log_uniform(500, 20_000) as u32;
         }
     }
@@ -397,18 +399,19 @@ fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario
 fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
     let Scenario { network, client_network, disk, cluster, order, workload, .. } = scenario;
     let options = &cluster.options;
-    let hop = network.delay.1.0 + order.max_extra_delay().0;
-    let attempt = (client_network.delay.1.0 + hop) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
+    let hop_ns = network.delay.1.0 + order.max_extra_delay().0;
+    let attempt_ns = (client_network.delay.1.0 + hop_ns) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
     // A batch of a few bytes holds a single request, whatever the maximum count is.
     let batch = if options.max_batch_bytes < 1024 { 1 } else { options.max_batch as u64 };
     // A gateway has two sessions, which count as two clients.
     let gateway_sessions = if workload.etcd.clients > 0 { 2 * u64::from(cluster.nodes) } else { 0 };
-    let turns = (2 * (u64::from(cluster.clients) + gateway_sessions)).div_ceil(cluster.window * batch);
-    cluster.client_retry = cluster.client_retry.max(Span(attempt * 2));
-    cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(attempt * (1 + turns)));
+    let replication_rounds = (2 * (u64::from(cluster.clients) + gateway_sessions)).div_ceil(cluster.window * batch);
+    cluster.client_retry = cluster.client_retry.max(Span(attempt_ns * 2));
+    cluster.client_deadline =
+        cluster.client_deadline.max(cluster.client_retry).max(Span(attempt_ns * (1 + replication_rounds)));
     // If the leader is not a stable member, its links can stay slow permanently.
     let ttl_min = if has_slow_links { Span::secs(2) } else { Span::ZERO };
-    cluster.session_ttl = cluster.session_ttl.max(Span(attempt * (1 + turns) * 2)).max(ttl_min);
+    cluster.session_ttl = cluster.session_ttl.max(Span(attempt_ns * (1 + replication_rounds) * 2)).max(ttl_min);
 }
 
 #[cfg(test)]

@@ -54,21 +54,22 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
         let index_offset = draw.range(0, 2);
         let sends = EventKind::Sends(MessageKind::Accepted);
         let delay = draw.log_uniform_nanos(10_000, 5_000_000);
-        let mut act = |delay, action| {
+        let mut add_line = |delay, action| {
             let condition = when(NodeSelector::Node(node), sends, Some(index + index_offset), 1, delay);
             scenario.plan.push(Line { condition, action });
         };
-        for lost in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
+        for lost_index in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
             for part in [RotPart::Body, RotPart::Slot] {
                 let action =
-                    Rot { node: Target::Node(node), part, index: Some(Index(lost)), damage: Damage::Whole }.into();
-                act(delay, action);
+                    Rot { node: Target::Node(node), part, index: Some(Index(lost_index)), damage: Damage::Whole }
+                        .into();
+                add_line(delay, action);
             }
         }
         let restart_after = draw.log_uniform_nanos(100_000, 20_000_000);
         let power = Power(draw.coin());
         let mut crash = |delay, node, restart_after| {
-            act(delay, Crash { node, power, restart_after: Some(Span(restart_after)) }.into())
+            add_line(delay, Crash { node, power, restart_after: Some(Span(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
         let (soon, later) = (draw.log_uniform_nanos(1_000, timeout), draw.log_uniform_nanos(timeout, timeout * 4));
@@ -98,22 +99,22 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
         _ => {}
     }
-    let late = draw.log_uniform_nanos(timeout / 16, timeout / 2);
-    override_all(scenario, reply, None, Delivery::Duplicate(Span(late)));
-    override_all(scenario, request, None, Delivery::Delay(Span(late - late / 4)));
+    let copy_delay = draw.log_uniform_nanos(timeout / 16, timeout / 2);
+    override_all(scenario, reply, None, Delivery::Duplicate(Span(copy_delay)));
+    override_all(scenario, request, None, Delivery::Delay(Span(copy_delay - copy_delay / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
         for _ in 0..draw.range(2, 8) {
             nth += draw.log_uniform(1, 8) as u32;
-            let restart_after = Some(Span(draw.log_uniform_nanos(late / 64, late / 2)));
+            let restart_after = Some(Span(draw.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
             let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
             let condition = when(
                 NodeSelector::Node(node),
                 EventKind::Receives(reply),
                 None,
                 nth,
-                draw.log_uniform_nanos(1_000, late / 4),
+                draw.log_uniform_nanos(1_000, copy_delay / 4),
             );
             scenario.plan.push(Line { condition, action });
         }
@@ -134,9 +135,9 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let late = Span(draw.log_uniform_nanos(timeout, timeout * 4));
+    let delay = Span(draw.log_uniform_nanos(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
-        override_all(scenario, kind, Some(node), Delivery::Delay(late));
+        override_all(scenario, kind, Some(node), Delivery::Delay(delay));
     }
     if scenario.stable_members().contains(&node) {
         scenario.liveness = Liveness::Off;

@@ -24,30 +24,30 @@ pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
 fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut nodes = scenario.cluster.members();
-    let mut act = |at: u64, action: Action| {
+    let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
     let mut at = draw.uniform_nanos(run / 10, run / 3);
     let isolated = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
     let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 2, run)));
-    act(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
-    for hit in 0..draw.range(2, 8) as usize {
+    add_line(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
+    for turn in 0..draw.range(2, 8) as usize {
         at += draw.log_uniform_nanos(Span::millis(4).0, timeout * 4);
         if at >= run {
             break;
         }
-        let node = Target::Node(nodes[hit % nodes.len()]);
+        let node = Target::Node(nodes[turn % nodes.len()]);
         if draw.one_in(3) {
             let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
-            act(at, Rot { node, part: RotPart::Segment, index: None, damage }.into());
+            add_line(at, Rot { node, part: RotPart::Segment, index: None, damage }.into());
         } else {
             for _ in 0..draw.range(1, 6) {
                 let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Unreadable]);
-                act(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
+                add_line(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
             }
         }
         let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
-        act(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
+        add_line(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
     }
 }
 
@@ -58,16 +58,16 @@ fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     let mut index = 0;
     for _ in 0..draw.range(1, 6) {
         index += draw.log_uniform(1, 32);
-        let mut act = |delay: u64, action: Action| {
+        let mut add_line = |delay: u64, action: Action| {
             let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Span(delay));
             let trigger =
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
         let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Zero]);
-        act(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
+        add_line(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
         let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
-        act(
+        add_line(
             draw.log_uniform_nanos(1_000, 100_000),
             Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into(),
         );

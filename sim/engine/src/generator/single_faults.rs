@@ -128,19 +128,19 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
         let forward_shift =
             Shift { backward: false, by: Span(draw.log_uniform_nanos(Span::millis(1).0, Span::secs(20).0)) };
         let distance = Span(draw.log_uniform_nanos(Span::millis(1).0, run / 2));
-        let hold = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
+        let fault_time = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
         let backward = |by, fault_duration| Jump { node, by: Shift { backward: true, by }, fault_duration };
         let jump = match draw.range(0, 5) {
             0..=1 => Jump { node, by: forward_shift, fault_duration: FaultDuration::default() },
-            2..=3 => backward(distance, draw.coin().then_some(hold).into()),
+            2..=3 => backward(distance, draw.coin().then_some(fault_time).into()),
             4 => {
                 let times = draw.log_uniform(2, 16) as u32;
-                let flap = Flap { times, gap: Span(draw.log_uniform_nanos(Span::millis(1).0, hold.0)) };
-                let fault_duration = FaultDuration { time: Some(hold), flap: Some(flap) };
+                let flap = Flap { times, gap: Span(draw.log_uniform_nanos(Span::millis(1).0, fault_time.0)) };
+                let fault_duration = FaultDuration { time: Some(fault_time), flap: Some(flap) };
                 Jump { node, by: Shift { backward: draw.coin(), by: distance }, fault_duration }
             }
             _ => {
-                random.add(at, Pause { node, fault_duration: Some(hold).into() });
+                random.add(at, Pause { node, fault_duration: Some(fault_time).into() });
                 Jump { node, by: forward_shift, fault_duration: FaultDuration::default() }
             }
         };

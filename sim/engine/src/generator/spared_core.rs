@@ -40,13 +40,13 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         // `Miscount` lasts until the member heals, so it is removed even if it begins early.
         targets_non_stable(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
-    let mut act = |at: u64, action: Action| {
+    let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    act(healed_at, Heal {}.into());
+    add_line(healed_at, Heal {}.into());
     for node in (0..scenario.cluster.nodes).map(NodeId).filter(|node| !non_stable.contains(*node)) {
-        act(healed_at, Resume { node: Target::Node(node) }.into());
-        act(healed_at, Restart { node: Target::Node(node) }.into());
+        add_line(healed_at, Resume { node: Target::Node(node) }.into());
+        add_line(healed_at, Restart { node: Target::Node(node) }.into());
     }
     for _ in 0..draw.range(2, 12) {
         let node = non_stable
@@ -55,7 +55,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
             .expect("the position is within the set");
         let (at, node) = (draw.uniform_nanos(healed_at, run), Target::Node(node));
         let duration = Some(Span(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
-        act(
+        add_line(
             at,
             match draw.range(0, 2) {
                 0 => Isolate { node, fault_duration: duration.into() }.into(),

@@ -21,7 +21,8 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     let sessions = &mut cluster.options.limits.sessions;
     if *sessions < Limits::DEFAULT.sessions {
         // Clients keep their sessions alive, so a lowered limit must have room for all of them. A user gets another
-        // session only while it holds fewer than are free, and all clients may have the same user.
+        // session only while that user has fewer sessions than remain free. All clients may have the same user, so the
+        // limit is nearly doubled.
         *sessions = 2 * *sessions - 1;
     }
     cluster.restored |= draw.one_in(4);

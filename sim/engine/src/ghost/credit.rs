@@ -21,8 +21,8 @@ impl Credits {
         match request.body {
             // A new watch does not inherit the negative credit of an earlier watch with the same tag.
             Body::Watch { credit, .. } => {
-                let left = self.0.entry(watch).or_default();
-                *left = (*left).max(0) + i64::from(credit);
+                let credit_left = self.0.entry(watch).or_default();
+                *credit_left = (*credit_left).max(0) + i64::from(credit);
             }
             Body::WatchCredit { credit } => *self.0.entry(watch).or_default() += i64::from(credit),
             _ => {}
@@ -36,11 +36,11 @@ impl Credits {
         response: &ClientResponse,
     ) -> Result<(), Finding> {
         let ClientResponse::Events { tag, payload, .. } = response else { return Ok(()) };
-        let Some(left) = self.0.get_mut(&(node, connection, *tag)) else { return Ok(()) };
-        if *left <= 0 && !payload.is_empty() {
+        let Some(credit_left) = self.0.get_mut(&(node, connection, *tag)) else { return Ok(()) };
+        if *credit_left <= 0 && !payload.is_empty() {
             return Err((Oracle::Audit, format!("{node} sends events to a watch that has no credit")));
         }
-        *left -= payload.len() as i64;
+        *credit_left -= payload.len() as i64;
         Ok(())
     }
 }

@@ -68,7 +68,7 @@ impl Epochs {
     pub fn on_chosen(&mut self, index: Index, digest: Digest) {
         let Some((Change { epoch, disks, .. }, configuration)) = self.requested.get(&digest) else { return };
         let next_epoch = self.ranges.len();
-        let previous = self.ranges.last_mut().expect("there is always one");
+        let previous = self.ranges.last_mut().expect("epoch 0 always has a range");
         // An entry before `previous.first` belongs to an even earlier epoch, so it cannot end `previous`.
         if epoch.0 as usize == next_epoch && index >= previous.first {
             let last = Index(index.0 + previous.draft.window - 1);
@@ -91,7 +91,7 @@ impl Epochs {
 
     /// The range of the last epoch.
     pub fn last_range(&self) -> &EpochRange {
-        self.ranges.last().expect("there is always one")
+        self.ranges.last().expect("epoch 0 always has a range")
     }
 
     /// The range of an epoch that a member refers to. It is a violation if no change to that epoch is chosen.

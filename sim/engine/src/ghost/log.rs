@@ -124,8 +124,8 @@ impl Log {
 
     /// Among the durable acceptances of `node` at `index` in views below `below`, the one with the highest view.
     pub fn accepted(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
-        let held = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
-        held.map(|p| (p.view, p.digest)).max()
+        let acceptances = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
+        acceptances.map(|p| (p.view, p.digest)).max()
     }
 
     /// The views in which any member has accepted something durably at `index`.
@@ -310,7 +310,7 @@ impl Log {
             ));
         }
         slot.proposals.push(Proposal { view, digest, accepted: NodeSet::EMPTY, forgotten: NodeSet::EMPTY });
-        Ok(slot.proposals.last_mut().expect("pushed above"))
+        Ok(slot.proposals.last_mut().expect("a proposal was just added"))
     }
 
     fn slot(&self, index: Index) -> Option<&Slot> {

@@ -74,8 +74,8 @@ impl Ghost {
     pub(super) fn check_state_present(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {
-            Some(lost) if applied < *lost => {
-                Err((oracle, format!("{node} {action} after {applied}; it has lost its state up to {lost}")))
+            Some(lost_up_to) if applied < *lost_up_to => {
+                Err((oracle, format!("{node} {action} after {applied}; it has lost its state up to {lost_up_to}")))
             }
             _ => Ok(()),
         }

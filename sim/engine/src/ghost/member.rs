@@ -122,8 +122,8 @@ impl Volatile {
     /// earlier copy may still be answered. If the copies have different modes, it is unknown which one was refused, and
     /// nothing is removed.
     pub fn refuse_read(&mut self, connection: ConnectionId, tag: u64) {
-        let waiting = self.pending_reads(connection, tag);
-        if let Some(last) = waiting.last().filter(|last| waiting.iter().all(|read| read.mode == last.mode)) {
+        let copies = self.pending_reads(connection, tag);
+        if let Some(last) = copies.last().filter(|last| copies.iter().all(|read| read.mode == last.mode)) {
             self.reads.remove(&(connection, tag, last.at));
         }
     }
@@ -237,7 +237,8 @@ impl MemberModel {
 
     /// Records that a commit record became durable. The ghost's log has already checked the index and the batch.
     pub fn commit(&mut self, index: Index, digest: Digest, event: u64) {
-        let slot = usize::try_from(index.0 - self.base.0 - 1).expect("the log bounds indexes");
+        let slot =
+            usize::try_from(index.0 - self.base.0 - 1).expect("the ghost's log has checked that the index is in range");
         if self.committed.len() <= slot {
             self.committed.resize(slot + 1, None);
         }
@@ -363,15 +364,15 @@ impl DurableEntry {
             return true;
         }
         if let Some(committed) = self.committed {
-            let same = reported.accepted.is_some_and(|(_, digest)| digest == committed);
-            if reported.committed && same || reported.unknown.is_some_and(|unknown| unknown.committed) {
+            let has_same_batch = reported.accepted.is_some_and(|(_, digest)| digest == committed);
+            if reported.committed && has_same_batch || reported.unknown.is_some_and(|unknown| unknown.committed) {
                 return true;
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
             // or as a record of which only the id is readable. The code below checks that the reported view is not
             // lower than that of the durable acceptance. This function used to reject a report with only the id; see
             // `scenarios/commit-lost-after-its-batch-rotted.ios`.
-            let is_reported = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
+            let is_reported = has_same_batch || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_reported) {
                 return false;
             }
@@ -415,7 +416,7 @@ mod tests {
     fn loss_excuses_a_missing_commit_but_not_a_missing_acceptance() {
         let view = |round| View { round, node: NodeId(0) };
         let (this, other) = (Digest(1), Digest(2));
-        let held = DurableEntry { accepted: Some((view(2), this)), committed: Some(this) };
+        let durable = DurableEntry { accepted: Some((view(2), this)), committed: Some(this) };
         let reported = |round, digest, committed, certain| {
             Some(ReportedEntry {
                 index: Index(1),
@@ -436,7 +437,7 @@ mod tests {
             (None, true, true),
             (None, false, false),
         ] {
-            assert_eq!(held.agrees_with(entry, loss), agrees, "{entry:?} loss={loss}");
+            assert_eq!(durable.agrees_with(entry, loss), agrees, "{entry:?} loss={loss}");
         }
     }
 }

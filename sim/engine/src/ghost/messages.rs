@@ -454,7 +454,7 @@ impl Ghost {
         }
         let follows = |id: &NodeId| {
             let last = self.members[usize::from(id.0)].heartbeat_acks.get(&node);
-            *id == node || last.is_some_and(|(followed, at)| *followed == view && *at > read.at)
+            *id == node || last.is_some_and(|(acked_view, at)| *acked_view == view && *at > read.at)
         };
         let followers: NodeSet = self.machines.iter().filter(follows).collect();
         if self.log.epochs().range_of(view.epoch())?.quorums.phase2(followers) {
@@ -468,7 +468,7 @@ impl Ghost {
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
         let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),
-            Some((followed, at)) if *followed == view => Some(*at),
+            Some((acked_view, at)) if *acked_view == view => Some(*at),
             _ => None,
         };
         let quorums = &self.log.epochs().range_of(view.epoch())?.quorums;

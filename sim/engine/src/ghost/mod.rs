@@ -149,10 +149,10 @@ impl Ghost {
         }
     }
 
-    /// Turns the oracle `refinement` on, before the first event. If `is_alone` is set, no other oracle reports a
+    /// Turns the oracle `refinement` on, before the first event. If `is_only_oracle` is set, no other oracle reports a
     /// violation.
-    pub fn check_refinement(&mut self, configuration: &Configuration, is_alone: bool) {
-        (self.mapping, self.checks_only_refinement) = (Some(Box::new(Mapping::new(configuration))), is_alone);
+    pub fn check_refinement(&mut self, configuration: &Configuration, is_only_oracle: bool) {
+        (self.mapping, self.checks_only_refinement) = (Some(Box::new(Mapping::new(configuration))), is_only_oracle);
     }
 
     pub fn model_steps(&self) -> StepCounts {
@@ -266,7 +266,7 @@ impl Ghost {
 
     /// Whether `node` holds a durable acceptance of another batch at `index`, in a view below `view`.
     pub fn has_accepted_other_batch(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
-        self.log.accepted(node, index, view).is_some_and(|(_, held)| held != digest)
+        self.log.accepted(node, index, view).is_some_and(|(_, accepted_digest)| accepted_digest != digest)
     }
 
     /// Whether a member has taken part in the bootstrap and its current incarnation is durable.

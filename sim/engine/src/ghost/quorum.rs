@@ -38,7 +38,7 @@ impl Quorums {
             QuorumSpec::AllIn => (Rule::AtLeast(n), Rule::AtLeast(1)),
             QuorumSpec::OneIn => (Rule::AtLeast(1), Rule::AtLeast(n)),
             QuorumSpec::Fixed(k) => {
-                let k = usize::try_from(*k).expect("a checked configuration has a size within its members");
+                let k = usize::try_from(*k).expect("a valid configuration has a positive quorum size");
                 (Rule::AtLeast(k), Rule::AtLeast(n + 1 - k))
             }
             QuorumSpec::Weighted { weights, phase2, phase1 } => {

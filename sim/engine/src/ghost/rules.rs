@@ -22,11 +22,11 @@ impl Ghost {
         let is_new = self.log.accept(node, view, index, digest)?;
         let member = self.member(node);
         member.accepted = member.accepted.max(index);
-        let (promise_sent, entered) = (member.promise_sent, member.promised.epoch());
-        if view.epoch() > entered {
+        let (promise_sent, entered_epoch) = (member.promise_sent, member.promised.epoch());
+        if view.epoch() > entered_epoch {
             return Err((
                 Oracle::Epoch,
-                format!("{node} accepts {index} in {view}, and has durably entered only epoch {entered}"),
+                format!("{node} accepts {index} in {view}, and has durably entered only epoch {entered_epoch}"),
             ));
         }
         if is_new && view < promise_sent {
@@ -312,17 +312,17 @@ impl Ghost {
         }
         let duration = min_lease_duration(lease);
         let is_bound = |id: &NodeId| {
-            let granted = self.lease_grants.get(&(*id, node));
-            *id == node || granted.is_some_and(|(acked, at)| *acked == view && self.now.since(*at) <= duration)
+            let grant = self.lease_grants.get(&(*id, node));
+            *id == node || grant.is_some_and(|(acked, at)| *acked == view && self.now.since(*at) <= duration)
         };
-        let bound: NodeSet = self.machines.iter().filter(is_bound).collect();
-        if quorums.phase2(bound) {
+        let bound_members: NodeSet = self.machines.iter().filter(is_bound).collect();
+        if quorums.phase2(bound_members) {
             return Ok(());
         }
         Err((
             Oracle::Read,
             format!(
-                "{node} relies on a lease of {view}; only {bound} are certain to honour it, \
+                "{node} relies on a lease of {view}; only {bound_members} are certain to honour it, \
                  for {duration} after a heartbeat"
             ),
         ))

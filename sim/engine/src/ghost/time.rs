@@ -167,18 +167,18 @@ impl Ghost {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
-            let last =
+            let last_active_index =
                 self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registration_index(session));
-            let Some(outcome) = self.log.outcome(last) else { continue };
-            let proposed_at = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
+            let Some(outcome) = self.log.outcome(last_active_index) else { continue };
+            let proposed_at = self.log.proposed_at(last_active_index, outcome.digest).unwrap_or(Time::ZERO);
             let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed_at));
             if idle < ttl || self.max_clock_advance(real) < ttl {
                 let clocks = self.describe_clocks();
                 return Err((
                     Oracle::LogTime,
                     format!(
-                        "{session} expires on {node} after {idle} without a request since {last}, {real} of real time, \
-                         with {clocks}; its lifetime is {ttl}"
+                        "{session} expires on {node} after {idle} without a request since {last_active_index}, \
+                         {real} of real time, with {clocks}; its lifetime is {ttl}"
                     ),
                 ));
             }

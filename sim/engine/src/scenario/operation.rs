@@ -284,7 +284,7 @@ impl Workload {
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
         let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
-        let verb = |position: u64, read: bool| self.verb(choose, client, number, position, read);
+        let verb = |position: u64, is_read: bool| self.verb(choose, client, number, position, is_read);
         if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,
@@ -333,12 +333,12 @@ impl Workload {
         choose.span(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
     }
 
-    fn verb(&self, choose: Chooser, client: u8, number: u32, position: u64, read: bool) -> Verb {
+    fn verb(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> Verb {
         let draw = |low, high, what: u64| {
             choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
         let key = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
-        if read {
+        if is_read {
             return match draw(0, 19, 1) {
                 0 | 1 => Verb::Count,
                 2 | 3 => Verb::Exists(key),

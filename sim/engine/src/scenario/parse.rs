@@ -144,7 +144,7 @@ impl Reader {
             "liveness" => scenario.liveness = liveness(rest)?,
             "calm" => scenario.has_calm_stretch = true,
             "refinement" => scenario.refinement = refinement(rest.next("off, on or only")?)?,
-            _ => unreachable!("every directive is one of the table"),
+            _ => unreachable!("`read_line` accepts only the words in DIRECTIVES"),
         }
         Ok(())
     }
@@ -293,7 +293,7 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
         return Ok(Liveness::Off);
     }
     let Liveness::Core { mut nodes, mut within } = Scenario::default().liveness else {
-        unreachable!("liveness is asked for by default")
+        unreachable!("the default scenario has a liveness phase")
     };
     while let Some((key, value)) = rest.pair() {
         match key {

@@ -108,20 +108,21 @@ impl Shrinker<'_> {
 
     /// Delta debugging over whole lines: halves, quarters, single lines.
     fn drop_lines(&mut self) {
-        let mut chunk = self.best.draft.removable_lines().len().div_ceil(2);
-        while chunk > 0 {
+        let mut chunk_size = self.best.draft.removable_lines().len().div_ceil(2);
+        while chunk_size > 0 {
             let mut begin = 0;
             loop {
                 let lines = self.best.draft.removable_lines();
-                let Some(removed) = lines.get(begin..(begin + chunk).min(lines.len())).filter(|part| !part.is_empty())
+                let Some(removed) =
+                    lines.get(begin..(begin + chunk_size).min(lines.len())).filter(|part| !part.is_empty())
                 else {
                     break;
                 };
                 if !self.attempt(&self.best.draft.without_lines(removed)) {
-                    begin += chunk;
+                    begin += chunk_size;
                 }
             }
-            chunk = if chunk == 1 { 0 } else { chunk.div_ceil(2) };
+            chunk_size = if chunk_size == 1 { 0 } else { chunk_size.div_ceil(2) };
         }
     }
 
@@ -133,13 +134,13 @@ impl Shrinker<'_> {
             while word > 1 {
                 word -= 1;
                 let words = self.best.draft.words(line);
-                let part = match words.get(word) {
+                let optional_words = match words.get(word) {
                     Some(link) if link.contains('>') => word..word + 1,
                     Some(times) if times.starts_with("times=") => word..words.len(),
                     Some(gap) if gap.starts_with("gap=") => word..word + 1,
                     _ => continue,
                 };
-                self.attempt(&self.best.draft.without_words(line, part));
+                self.attempt(&self.best.draft.without_words(line, optional_words));
             }
             line += 1;
         }
@@ -192,16 +193,16 @@ impl Shrinker<'_> {
         let mut nth = 0;
         while let Some(&line) = self.best.draft.setting_lines().get(nth) {
             let line_count = self.best.draft.line_count();
-            let mut chunk = self.best.draft.words(line).len() - 1;
-            while chunk > 0 && self.best.draft.line_count() == line_count {
+            let mut chunk_size = self.best.draft.words(line).len() - 1;
+            while chunk_size > 0 && self.best.draft.line_count() == line_count {
                 let mut begin = 1;
                 while self.best.draft.line_count() == line_count && begin < self.best.draft.words(line).len() {
-                    let end = (begin + chunk).min(self.best.draft.words(line).len());
+                    let end = (begin + chunk_size).min(self.best.draft.words(line).len());
                     if !self.attempt(&self.best.draft.without_words(line, begin..end)) {
                         begin = end;
                     }
                 }
-                chunk /= 2;
+                chunk_size /= 2;
             }
             nth += usize::from(self.best.draft.line_count() == line_count);
         }

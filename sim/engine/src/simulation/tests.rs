@@ -159,16 +159,20 @@ fn replies_are_checked_against_the_model_in_log_order() {
         let calls: Vec<ClientOperation> = (0..calls.len()).map(call).collect();
         subject.check(&calls, executed)
     };
-    let (one, two) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
-    assert_eq!(check(&[one, two], &[0, 1]), Ok(()));
-    assert!(check(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
-    assert!(check(&[one, two], &[0]).unwrap_err().contains("never took effect"));
-    assert!(check(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
+    let (first_write, second_write) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
+    assert_eq!(check(&[first_write, second_write], &[0, 1]), Ok(()));
+    assert!(check(&[first_write, second_write], &[1, 0]).unwrap_err().contains("the model says"));
+    assert!(check(&[first_write, second_write], &[0]).unwrap_err().contains("never took effect"));
+    assert!(check(&[first_write, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
     // A read that is concurrent with the second write can see either state, but a later read must not see an older
     // state.
     let read = |number, began, ended, total| (number, b'?', began, ended, total);
-    let late = (2, 2, 4, 20, 3);
-    assert_eq!(check(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
-    assert!(check(&[one, late, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1]).unwrap_err().contains("no state"));
-    assert!(check(&[one, late, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
+    let slow_write = (2, 2, 4, 20, 3);
+    assert_eq!(check(&[first_write, slow_write, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
+    assert!(
+        check(&[first_write, slow_write, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1])
+            .unwrap_err()
+            .contains("no state")
+    );
+    assert!(check(&[first_write, slow_write, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
 }

@@ -31,10 +31,12 @@ pub(super) struct Execution<'a> {
     /// The owner of the leases that the request grants.
     pub user: Option<u64>,
     operation_count: u32,
+    /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
     /// Set by `AllowLarge`: the additional keys that the request may visit.
     large_visits: Option<usize>,
     deletion_bytes: usize,
+    /// Whether this read request has already run a plain count. Later counts of a key interval visit their keys.
     pub has_counted: bool,
     reply_bytes: usize,
     visited_keys: usize,
@@ -124,7 +126,7 @@ impl<'a> Execution<'a> {
             }
             Operation::Compact { revision } => self.state.oldest = revision,
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
-            Operation::Backup(_) => unreachable!("only a drill follows its cluster, and the model sees no drill"),
+            Operation::Backup(_) => unreachable!("only drills send backup operations, and drills do not use the model"),
             Operation::AllowRewrites => self.may_rewrite = true,
             Operation::AllowLarge => {
                 _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())

@@ -76,7 +76,7 @@ impl Execution<'_> {
     /// request gets a partial page, and a write request that contains the range fails.
     fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
         let limits = self.model.limits;
-        let (name, keys_max) =
+        let (limit_name, keys_max) =
             if part == Part::Count { ("request_keys", limits.request_keys) } else { ("range_keys", limits.range_keys) };
         let (mut count, mut pairs) = (0, Vec::new());
         for (position, (key, entry)) in visited.iter().enumerate() {
@@ -84,7 +84,7 @@ impl Execution<'_> {
                 return Ok(found_outcome(1, count, &pairs, Some(key)));
             }
             if position == keys_max {
-                self.model.reach(name);
+                self.model.reach(limit_name);
             }
             let has_room = position < keys_max
                 && self.visit().is_ok()
@@ -125,23 +125,28 @@ impl Execution<'_> {
     }
 
     /// A read of the current state sees the changes of its own request. A read at a given revision never does. If that
-    /// read continues an earlier page, it also sees the first `changes` changes of the revision after `at`.
-    fn entries_at(&self, at: Revision, changes: u64) -> Entries {
+    /// read continues an earlier page, it also sees the first `seen_changes` changes of the revision after `at`.
+    fn entries_at(&self, at: Revision, seen_changes: u64) -> Entries {
         if at == Revision(0) {
             return self.state.entries.clone();
         }
         let mut entries = self.model.copy_at(at).1.clone();
-        let next = self.model.changes_in(at.next(), at.next().min(self.state.revision).next());
-        for change in next.iter().take(changes as usize) {
+        let next_changes = self.model.changes_in(at.next(), at.next().min(self.state.revision).next());
+        for change in next_changes.iter().take(seen_changes as usize) {
             entries.replace(&change.after.key, (!change.deleted).then(|| change.after.clone()));
         }
         entries
     }
 
-    /// The number of changes that a read at `at` does not see, if it sees `changes` changes of the next revision.
-    fn changes_since(&self, at: Revision, changes: u64) -> usize {
-        let until = |end: Revision| self.model.changes_in(at.next(), end.min(self.state.revision).next()).len();
-        if at == Revision(0) { 0 } else { until(self.state.revision) - until(at.next()).min(changes as usize) }
+    /// The number of changes that a read at `at` does not see, if it sees the first `seen_changes` changes of the
+    /// revision after `at`.
+    fn changes_since(&self, at: Revision, seen_changes: u64) -> usize {
+        let count_until = |end: Revision| self.model.changes_in(at.next(), end.min(self.state.revision).next()).len();
+        if at == Revision(0) {
+            0
+        } else {
+            count_until(self.state.revision) - count_until(at.next()).min(seen_changes as usize)
+        }
     }
 
     fn has_changed_since(&self, at: Revision) -> bool {
@@ -150,8 +155,8 @@ impl Execution<'_> {
 
     /// The keys within `keys` that count against the work limits of a read: those that exist now and, for a read of an
     /// earlier state, also those in the history. So the result includes every such key that existed at `at`.
-    fn visited_keys(&self, keys: Keys<'_>, at: Revision, changes: u64) -> Vec<VisitedKey> {
-        let entries = self.entries_at(at, changes);
+    fn visited_keys(&self, keys: Keys<'_>, at: Revision, seen_changes: u64) -> Vec<VisitedKey> {
+        let entries = self.entries_at(at, seen_changes);
         let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));
         let mut visited: BTreeSet<&[u8]> = existing.map(|entry| &entry.key[..]).collect();
         if self.has_changed_since(at) {

@@ -49,21 +49,28 @@ impl StoreModel {
         }
         let changed = self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
         let stamps = state.entries.0.iter().chain(changed).map(|entry| self.stamps[&entry.metadata.modified]);
-        let used: BTreeSet<usize> =
+        let used_indexes: BTreeSet<usize> =
             stamps.chain(state.leases.values().map(|it| it.stamp)).map(|it| it.author).collect();
-        let rows: Vec<Author<'_>> = used.into_iter().map(|index| self.author(index)).filter(is_client).collect();
-        let short = shortened(author);
-        if rows.contains(&author)
-            || rows.len() + rows.iter().filter(|row| shortened(**row) == short).count() < detailed_max
+        let authors_in_use: Vec<Author<'_>> =
+            used_indexes.into_iter().map(|index| self.author(index)).filter(is_client).collect();
+        let short_author = shortened(author);
+        if authors_in_use.contains(&author)
+            || authors_in_use.len() + authors_in_use.iter().filter(|other| shortened(**other) == short_author).count()
+                < detailed_max
         {
             return author;
         }
         self.reach("authors");
-        if rows.contains(&short) || rows.len() < self.limits.authors { short } else { Author::Unknown }
+        if authors_in_use.contains(&short_author) || authors_in_use.len() < self.limits.authors {
+            short_author
+        } else {
+            Author::Unknown
+        }
     }
 
     fn author(&self, index: usize) -> Author<'_> {
-        Author::decode(&mut Cursor::new(&self.authors[index])).expect("the model has encoded it")
+        Author::decode(&mut Cursor::new(&self.authors[index]))
+            .expect("the model stores only authors that it has encoded itself")
     }
 
     pub(super) fn stamp(&self, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
@@ -120,8 +127,9 @@ impl StoreModel {
         let (mut bytes, mut count, mut cursor) = (Vec::new(), 0, None);
         for (visits, (number, change)) in visited.into_iter().enumerate() {
             let encoded = keys.contains(&change.after.key).then(|| self.encode_change(state, query, change));
-            let is_full =
-                |more: &Vec<u8>| count == limit || count > 0 && bytes.len() + more.len() > self.limits.reply_bytes;
+            let is_full = |next_change: &Vec<u8>| {
+                count == limit || count > 0 && bytes.len() + next_change.len() > self.limits.reply_bytes
+            };
             let is_exhausted = visits == 10 * self.limits.scanned_changes && change.revision >= state.oldest;
             if is_exhausted || encoded.as_ref().is_some_and(is_full) {
                 cursor = Some(number.max(compacted.len() as u64) + u64::from(newest_first));

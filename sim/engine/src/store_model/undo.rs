@@ -17,7 +17,7 @@ fn content(entry: &Rc<Entry>) -> Content<'_> {
     Content { value: &entry.value, lease: entry.metadata.lease }
 }
 
-fn start(bytes: &[u8], length: usize) -> &[u8] {
+fn truncated(bytes: &[u8], length: usize) -> &[u8] {
     bytes.get(..length).unwrap_or(bytes)
 }
 
@@ -31,19 +31,23 @@ impl Execution<'_> {
         if first > state.revision.next() || last > state.revision {
             return Err(ExecutionError::FutureRevision(state.revision));
         }
-        let known = state.entries.0.iter().chain(model.retained(state).iter().map(|change| &change.after));
-        let known: BTreeSet<&[u8]> = known.map(|entry| &entry.key[..]).filter(|key| keys.contains(key)).collect();
-        let (mut steps, mut next) = (Vec::new(), known.iter().copied().nth(model.limits.range_keys));
-        for key in known.into_iter().take(model.limits.range_keys) {
-            let last_until = |end: Revision| model.changes_in(first, end.next()).iter().rfind(|it| it.after.key == key);
-            let Some(undone) = last_until(last).filter(|change| change.deleted || !deletions_only) else { continue };
+        let known_keys = state.entries.0.iter().chain(model.retained(state).iter().map(|change| &change.after));
+        let known_keys: BTreeSet<&[u8]> =
+            known_keys.map(|entry| &entry.key[..]).filter(|key| keys.contains(key)).collect();
+        let (mut steps, mut next) = (Vec::new(), known_keys.iter().copied().nth(model.limits.range_keys));
+        for key in known_keys.into_iter().take(model.limits.range_keys) {
+            let last_change_until =
+                |end: Revision| model.changes_in(first, end.next()).iter().rfind(|it| it.after.key == key);
+            let Some(undone) = last_change_until(last).filter(|change| change.deleted || !deletions_only) else {
+                continue;
+            };
             let earlier = Revision(if deletions_only { undone.revision } else { first }.0.saturating_sub(1));
             let [wanted, current] = [model.copy_at(earlier).1, &state.entries].map(|it| it.get(key).map(content));
             if self.spend_reply_bytes(key.len() + wanted.map_or(0, |it| it.value.len())).is_err() {
                 next = Some(key);
                 break;
             }
-            let changed = last_until(state.revision).unwrap_or(undone).revision;
+            let changed = last_change_until(state.revision).unwrap_or(undone).revision;
             let leases = [wanted, current].map(|it| it.map(|it| it.lease).filter(|lease| *lease != LeaseId::NONE));
             let action = match leases {
                 _ if wanted == current => continue,
@@ -53,7 +57,7 @@ impl Execution<'_> {
                 [Some(_), _] | [_, Some(_)] if !with_leases => Action::Leased,
                 _ => wanted.map_or(Action::Delete, |_| Action::Restore),
             };
-            let replaced = current.map(|it| start(it.value, REPLACED_BYTES_MAX));
+            let replaced = current.map(|it| truncated(it.value, REPLACED_BYTES_MAX));
             Step { key, action, wanted, replaced, changed }.encode(&mut steps);
         }
         Ok([vec![24], encode_list(&[PlanPage { steps: List::new(&steps), next }])].concat())
@@ -72,7 +76,7 @@ impl Execution<'_> {
                 left: self.lease(lease).map_or(Span::ZERO, |it| it.end.since(state.log_time)),
                 key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
                 granted: model.stamp(details.stamp),
-                pair: pair.map(|it| Pair { value: start(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
+                pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
                 written: pair.map(|it| model.stamps[&it.metadata.modified]).unwrap_or_default().time,
             }));
         }

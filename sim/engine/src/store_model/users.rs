@@ -190,7 +190,7 @@ impl State {
             || match action {
                 Action::Request(request) => rights.allow_all(List::new(request)),
                 Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| rights.cover(it.keys, Allow::Read)),
-                Action::Use(right) => rights.include(right),
+                Action::Use(right) => rights.include_right(right),
             };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
     }
@@ -209,41 +209,43 @@ impl Rights<'_> {
     }
 
     fn allow(&self, operation: Operation<'_>) -> bool {
-        let write = |shows_keys| if shows_keys { Allow::ReadWrite } else { Allow::Write };
+        let write_permission = |also_reads| if also_reads { Allow::ReadWrite } else { Allow::Write };
         match operation {
             Operation::Range(range) => self.cover(range.keys, Allow::Read),
-            Operation::Put(Put { lease: PutLease::To(lease), .. }) if !self.own(lease) => false,
-            Operation::Put(Put { key, previous, .. }) => self.cover(Keys::One(key), write(previous)),
-            Operation::Delete { keys, limit, previous } => self.cover(keys, write(previous || limit < u32::MAX)),
+            Operation::Put(Put { lease: PutLease::To(lease), .. }) if !self.may_use_lease(lease) => false,
+            Operation::Put(Put { key, previous, .. }) => self.cover(Keys::One(key), write_permission(previous)),
+            Operation::Delete { keys, limit, previous } => {
+                self.cover(keys, write_permission(previous || limit < u32::MAX))
+            }
             Operation::Increment { key, .. } => self.cover(Keys::One(key), Allow::ReadWrite),
             Operation::PutSequential { prefix, lease, .. } => {
-                self.own(lease) && self.cover(Keys::with_prefix(prefix, b"", &mut Vec::new()), Allow::Write)
+                self.may_use_lease(lease) && self.cover(Keys::with_prefix(prefix, b"", &mut Vec::new()), Allow::Write)
             }
             Operation::If { compares, then, otherwise } => {
                 let may_compare = compares.items().all(|compare| self.cover(compare.keys, Allow::Read));
                 may_compare && self.allow_all(then) && self.allow_all(otherwise)
             }
-            Operation::Refresh { leases } => leases.items().all(|lease| self.own(lease)),
+            Operation::Refresh { leases } => leases.items().all(|lease| self.may_use_lease(lease)),
             Operation::Sizes(query) => self.cover(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
             Operation::PlanUndo(query) => self.cover(query.keys, Allow::Read),
             Operation::DescribeLeases(query) => self.cover(query.locks.unwrap_or(Keys::ALL), Allow::Read),
-            Operation::Revoke { lease } => self.own(lease),
+            Operation::Revoke { lease } => self.may_use_lease(lease),
             Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
             Operation::Changes(query) => self.cover(query.keys, Allow::Read),
             Operation::RevisionAt { .. } => true,
             Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
-            Operation::Backup(_) => self.include(Right::Backup),
-            Operation::Alarm { .. } => self.include(Right::Operate),
+            Operation::Backup(_) => self.include_right(Right::Backup),
+            Operation::Alarm { .. } => self.include_right(Right::Operate),
             Operation::Auth(AuthRequest::Status) => true,
-            Operation::Auth(AuthRequest::Check(right)) => self.include(right),
+            Operation::Auth(AuthRequest::Check(right)) => self.include_right(right),
             Operation::Auth(AuthRequest::ShowUser { name }) => name == self.name,
             Operation::Auth(AuthRequest::ShowRole { name }) => self.user.roles.contains(name),
             Operation::Auth(_) | Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
         }
     }
 
-    fn include(&self, right: Right) -> bool {
+    fn include_right(&self, right: Right) -> bool {
         let has = |role| self.user.roles.contains(role);
         match right {
             Right::User => true,
@@ -272,7 +274,7 @@ impl Rights<'_> {
         lease == LeaseId::NONE || entries.all(|entry| self.cover(Keys::One(&entry.key), wanted))
     }
 
-    fn own(&self, lease: LeaseId) -> bool {
+    fn may_use_lease(&self, lease: LeaseId) -> bool {
         let owner = self.state.leases.get(&lease).and_then(|lease| lease.owner);
         owner.is_none_or(|owner| owner == self.user.id) && self.cover_keys_of(lease, Allow::Write)
     }

@@ -134,20 +134,20 @@ impl Narrator {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
             names.filter(|word| is_member(word)).map(str::to_string).collect()
         };
-        let involved = members_in(violation);
+        let involved_members = members_in(violation);
         let is_relevant = |(_, text): &&(Time, String)| {
-            involved.is_empty() || members_in(text).iter().any(|name| involved.contains(name))
+            involved_members.is_empty() || members_in(text).iter().any(|name| involved_members.contains(name))
         };
         let index = index_in(violation);
         let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
-        let mut last: Vec<&(Time, String)> =
+        let mut last_events: Vec<&(Time, String)> =
             self.recent_events.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
-        if last.len() < INDEX_EVENTS_MIN {
-            last = self.recent_events.iter().rev().filter(is_relevant).take(LAST_EVENTS_MAX).collect();
+        if last_events.len() < INDEX_EVENTS_MIN {
+            last_events = self.recent_events.iter().rev().filter(is_relevant).take(LAST_EVENTS_MAX).collect();
         }
-        last.reverse();
+        last_events.reverse();
         let mut text = String::from("\nThe last steps\n");
-        for (time, event) in last {
+        for (time, event) in last_events {
             writeln!(text, "  {} {}", timestamp(*time), shortened(event)).expect("writing to a string cannot fail");
         }
         self.text += &text;

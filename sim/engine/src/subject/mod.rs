@@ -35,8 +35,8 @@ impl Random {
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "there is no number below 0");
         self.draws += 1;
-        let words = [u64::from(self.client), u64::from(self.number), self.draws];
-        self.choose.between(0, limit - 1, Stream::Request, &words)
+        let choice_key = [u64::from(self.client), u64::from(self.number), self.draws];
+        self.choose.between(0, limit - 1, Stream::Request, &choice_key)
     }
 
     /// Picks one of `items` at random. Panics if `items` is empty.

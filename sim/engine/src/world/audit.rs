@@ -58,9 +58,9 @@ impl World {
         // transfer.
         outputs.clear();
         (0..2).for_each(|_| node.step(now, Input::Shutdown, &mut outputs));
-        let is_remembered =
+        let closes_again =
             |output: &Output| matches!(output, Output::Close { connection, .. } if closed.contains(connection));
-        audit::require(!outputs.iter().any(is_remembered), "a closed connection is still known")
+        audit::require(!outputs.iter().any(closes_again), "a closed connection is still known")
     }
 
     fn audit(&mut self, id: NodeId) {
@@ -86,8 +86,8 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
     }
     let indexes = [status.applied, status.commit_index, status.last.min(ghost.chosen_prefix())];
     audit::require(indexes.is_sorted(), "the reported indexes contradict each other, or the chosen prefix")?;
-    let lags = status.commit_index.0 - status.applied.0..=ghost.chosen_prefix().0 - status.applied.0;
-    audit::require(lag.is_none_or(|lag| lags.contains(&lag)), "the reported lag is impossible")?;
+    let possible_lags = status.commit_index.0 - status.applied.0..=ghost.chosen_prefix().0 - status.applied.0;
+    audit::require(lag.is_none_or(|lag| possible_lags.contains(&lag)), "the reported lag is impossible")?;
     let limits = (options.queue_max as u64, options.length, options.length_bytes);
     audit::compare("reported limits", (queued.limit, kept.limit, kept_bytes.limit), limits)?;
     if let Ok(epoch) = ghost.epochs().range_of(node.epoch()) {

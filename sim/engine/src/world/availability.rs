@@ -203,11 +203,11 @@ impl Availability {
 
     /// Records the large batches in a message that arrives.
     pub(super) fn observe_bulk(&mut self, message: &PeerMessage) {
-        let mut see = |batch: &Batch| self.large_batches.extend(batch.is_large().then(|| batch.digest()));
+        let mut record_if_large = |batch: &Batch| self.large_batches.extend(batch.is_large().then(|| batch.digest()));
         match message {
-            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => see(batch),
+            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => record_if_large(batch),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
-                entries.iter().for_each(|(_, batch)| see(batch));
+                entries.iter().for_each(|(_, batch)| record_if_large(batch));
             }
             _ => {}
         }
@@ -320,11 +320,11 @@ impl World {
     /// Finds the latest epoch. If it is new, marks every member as disturbed. Otherwise marks only the members that are
     /// still in an earlier epoch or have no vote.
     fn observe_epochs(&mut self, now: Time) {
-        let before = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
+        let previous_epoch = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
         let running = || self.processes.iter().filter_map(|process| Some((process.id, process.node.as_ref()?)));
-        let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > before);
+        let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > previous_epoch);
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
-        let epoch = latest.as_ref().map_or(before, |(epoch, _)| *epoch);
+        let epoch = latest.as_ref().map_or(previous_epoch, |(epoch, _)| *epoch);
         // A member with a new disk follows no leader until it has a vote.
         let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || !node.votes();
         let behind = running().filter(|(_, node)| latest.is_some() || is_behind(node));
@@ -500,12 +500,12 @@ impl World {
                 _ => pending.since,
             };
             let Some(oldest) = checked.min_by_key(|pending| since(pending)) else { continue };
-            let waits_for = |bound| now.since(since(oldest)) > bound;
+            let has_waited_longer_than = |bound| now.since(since(oldest)) > bound;
             let text = if now.since(since(oldest).max(activity.last_led_at)) > timeout {
                 format!("{id} does not lead, but has not answered a request for {timeout}: {oldest:?}")
-            } else if healthy.contains(id) && waits_for(timeout) {
+            } else if healthy.contains(id) && has_waited_longer_than(timeout) {
                 format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {oldest:?}")
-            } else if has_healthy_set && waits_for(failover) {
+            } else if has_healthy_set && has_waited_longer_than(failover) {
                 format!(
                     "{id} cannot serve, but others can, and it has not answered a request for \
                      {failover}: {oldest:?}"

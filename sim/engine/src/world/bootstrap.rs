@@ -53,8 +53,8 @@ impl World {
     /// It is always 1 more than a multiple of `RESTORE_GAP`, so that recorded histories can remove that offset.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
-        let gaps = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
-        Input::TimeOfDay { unix_ns: (gaps * RESTORE_GAP + 1) * 1000 }
+        let gap_count = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
+        Input::TimeOfDay { unix_ns: (gap_count * RESTORE_GAP + 1) * 1000 }
     }
 
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member

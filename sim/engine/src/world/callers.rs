@@ -13,8 +13,8 @@ use iosdb_core::{
 use std::sync::LazyLock;
 
 static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
-    let at = |address: &str| Caller::from_address(address.parse().expect("it is an address"));
-    let ada = at("10.0.0.1:4000").with_user("ada").expect("it is short");
+    let at = |address: &str| Caller::from_address(address.parse().expect("the literal is a valid socket address"));
+    let ada = at("10.0.0.1:4000").with_user("ada").expect("the name is short enough for a user");
     [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
 

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_calm_stretch_outlasts_the_bound_on_elections() {
+    fn calm_stretch_is_long_enough_for_the_availability_check() {
         let elections_checked = |lines| run_with(lines).checks.get(Oracle::Availability) > 0;
         assert!(!elections_checked("cluster nodes=2"));
         assert!(elections_checked("cluster nodes=2\ncalm"));

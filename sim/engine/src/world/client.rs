@@ -34,7 +34,7 @@ pub struct SimClient {
     /// Set while the process is closing.
     pub close_deadline: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
-    pub held: Vec<Scheduled>,
+    pub deferred: Vec<Scheduled>,
     /// The member at each endpoint.
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.

@@ -56,7 +56,7 @@ pub struct ClientCheck {
 
 /// The parts of an input that the check needs after the client has consumed the input.
 #[derive(Clone, Copy)]
-enum Answer {
+enum InputSummary {
     Disconnected(EndpointId),
     Registered { ttl: Span },
     Done { tag: u64 },
@@ -98,17 +98,17 @@ impl ClientCheck {
         input: ClientInput,
         outputs: &mut Vec<ClientOutput>,
     ) -> Verdict {
-        let (answer, had_cluster) = (self.record_input(now, &input), client.cluster().is_some());
+        let (summary, had_cluster) = (self.record_input(now, &input), client.cluster().is_some());
         client.step(now, input, outputs);
         if !outputs.iter().any(|output| matches!(output, ClientOutput::Note(ClientNote::Ignored(_)))) {
-            self.record_answer(now, answer);
+            self.record_heeded_input(now, summary);
         }
         let was_searching = self.is_searching;
         self.is_searching &= had_cluster || client.cluster().is_none();
         for output in outputs {
             // During the search, the client changes its endpoint without a backoff or a trace event.
             self.current_endpoint.take_if(|_| was_searching);
-            self.check_output(client, now, answer, output)?;
+            self.check_output(client, now, summary, output)?;
         }
         self.current_endpoint.take_if(|_| was_searching);
         let timer = client.deadline().unwrap_or(Time::NEVER);
@@ -121,55 +121,55 @@ impl ClientCheck {
         Span(self.options.backoff_min.times(1 << (failures - 1).min(32)).min(self.options.backoff_max).0 / 2)
     }
 
-    fn record_input(&mut self, now: Time, input: &ClientInput) -> Answer {
+    fn record_input(&mut self, now: Time, input: &ClientInput) -> InputSummary {
         match input {
             ClientInput::Submit { operation, deadline, .. } => _ = self.deadlines.insert(*operation, *deadline),
             ClientInput::Connected { endpoint } => _ = self.identified_endpoints.remove(endpoint),
-            ClientInput::Disconnected { endpoint } => return Answer::Disconnected(*endpoint),
+            ClientInput::Disconnected { endpoint } => return InputSummary::Disconnected(*endpoint),
             ClientInput::Received { .. } | ClientInput::Receiving { .. } => {
                 (self.failures, self.connect_not_before) = (0, now);
             }
             _ => {}
         }
-        let ClientInput::Received { response, .. } = input else { return Answer::Other };
+        let ClientInput::Received { response, .. } = input else { return InputSummary::Other };
         match *response {
-            ClientResponse::Registered { ttl, .. } => Answer::Registered { ttl },
-            ClientResponse::Done { tag } => Answer::Done { tag },
-            ClientResponse::Written { .. } => Answer::Written,
+            ClientResponse::Registered { ttl, .. } => InputSummary::Registered { ttl },
+            ClientResponse::Done { tag } => InputSummary::Done { tag },
+            ClientResponse::Written { .. } => InputSummary::Written,
             ClientResponse::Refused { request, ref refusal } => match *refusal {
-                Refusal::Expired => Answer::Expired,
-                Refusal::Denied(_) => Answer::Denied,
-                Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => Answer::Other,
-                Refusal::Overloaded { retry_after } => Answer::Refused { request, retry_after },
-                _ => Answer::Refused { request, retry_after: Span::ZERO },
+                Refusal::Expired => InputSummary::Expired,
+                Refusal::Denied(_) => InputSummary::Denied,
+                Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => InputSummary::Other,
+                Refusal::Overloaded { retry_after } => InputSummary::Refused { request, retry_after },
+                _ => InputSummary::Refused { request, retry_after: Span::ZERO },
             },
-            _ => Answer::Other,
+            _ => InputSummary::Other,
         }
     }
 
-    /// Records an answer that the client has not ignored.
-    fn record_answer(&mut self, now: Time, answer: Answer) {
+    /// Records an input that the client has not ignored.
+    fn record_heeded_input(&mut self, now: Time, summary: InputSummary) {
         let (session_tag, sent_at) = self.session_request;
-        match answer {
-            Answer::Disconnected(endpoint) if self.current_endpoint == Some(endpoint) => {
+        match summary {
+            InputSummary::Disconnected(endpoint) if self.current_endpoint == Some(endpoint) => {
                 self.failures += 1;
                 self.connect_not_before = now + self.backoff_min(self.failures);
             }
-            Answer::Registered { ttl } => {
+            InputSummary::Registered { ttl } => {
                 (self.session_active_at, self.session_ttl) = (sent_at, ttl);
                 // After a loss of data, a new session may have the id of an earlier one.
                 self.retry_not_before.clear();
             }
-            Answer::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
-            Answer::Written => self.may_expedite = true,
-            Answer::Refused { request, retry_after } => {
+            InputSummary::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
+            InputSummary::Written => self.may_expedite = true,
+            InputSummary::Refused { request, retry_after } => {
                 self.retry_not_before.insert(request, now + retry_after.min(RETRY_AFTER_MAX) + self.backoff_min(1));
             }
             _ => {}
         }
     }
 
-    fn check_output(&mut self, client: &Client, now: Time, answer: Answer, output: &ClientOutput) -> Verdict {
+    fn check_output(&mut self, client: &Client, now: Time, summary: InputSummary, output: &ClientOutput) -> Verdict {
         match *output {
             ClientOutput::Complete { operation, .. } => _ = self.deadlines.remove(&operation),
             ClientOutput::Connect { endpoint } => {
@@ -185,10 +185,10 @@ impl ClientCheck {
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {
-                require(matches!(answer, Answer::Expired), "reports an expiry that no member has reported")?;
+                require(matches!(summary, InputSummary::Expired), "reports an expiry that no member has reported")?;
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: false, .. }) => {
-                let is_lost = matches!(answer, Answer::Denied) || self.is_session_idle_for(now, 75);
+                let is_lost = matches!(summary, InputSummary::Denied) || self.is_session_idle_for(now, 75);
                 require(is_lost, "abandons a session that cannot have expired")?;
             }
             _ => {}

@@ -62,7 +62,7 @@ impl World {
                 incarnation: 1,
                 paused: false,
                 close_deadline: None,
-                held: Vec::new(),
+                deferred: Vec::new(),
                 endpoints: vec![EndpointState::default(); members.len()],
                 members,
                 timer: None,
@@ -103,9 +103,9 @@ impl World {
 
     /// Schedules a client's next generated operation, if any are left.
     fn schedule_next_operation(&mut self, client_id: u8) {
-        let share = self.scenario.workload.operation_count(client_id, self.scenario.cluster.clients);
+        let operation_count = self.scenario.workload.operation_count(client_id, self.scenario.cluster.clients);
         let client = &mut self.clients[usize::from(client_id)];
-        if client.operations_generated >= share || self.phase != Phase::Safety {
+        if client.operations_generated >= operation_count || self.phase != Phase::Safety {
             return;
         }
         client.operations_generated += 1;
@@ -285,8 +285,8 @@ impl World {
         }
         let client = &mut self.clients[usize::from(client_id)];
         if client.paused {
-            if client.held.len() < DEFERRED_MAX {
-                client.held.push(item);
+            if client.deferred.len() < DEFERRED_MAX {
+                client.deferred.push(item);
             }
             return;
         }
@@ -568,8 +568,8 @@ impl World {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         let records = &mut self.records;
-        let position = client.pending.iter().position(|position| u64::from(records[*position].number) == operation.0);
-        let Some(position) = position.map(|position| client.pending.swap_remove(position)) else { return };
+        let slot = client.pending.iter().position(|position| u64::from(records[*position].number) == operation.0);
+        let Some(position) = slot.map(|slot| client.pending.swap_remove(slot)) else { return };
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
             Outcome::Done { .. } => Counter::Answered,
@@ -653,8 +653,8 @@ impl World {
         self.end_claims(client_id);
         self.waiters.disturb(client_id, self.queue.now());
         let client = &mut self.clients[usize::from(client_id)];
-        client.held.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
-        let held_begins = mem::take(&mut client.held);
+        client.deferred.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
+        let deferred_begins = mem::take(&mut client.deferred);
         let pending = mem::take(&mut client.pending);
         self.restart_etcd_client(client_id);
         self.disconnect_client(client_id, false);
@@ -671,7 +671,7 @@ impl World {
         self.begin_claims(client_id);
         self.schedule_store_request(client_id);
         let now = self.now();
-        for item in held_begins {
+        for item in deferred_begins {
             self.queue.put(now, Class::Ready, item);
         }
         self.schedule_client_timer(client_id);
@@ -713,11 +713,11 @@ impl World {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         client.timer = None;
-        let due = client.machine.deadline().is_some_and(|at| at <= now);
-        if !due && !client.paused {
+        let is_due = client.machine.deadline().is_some_and(|at| at <= now);
+        if !is_due && !client.paused {
             self.schedule_client_timer(client_id);
         }
-        !due || self.clients[usize::from(client_id)].paused
+        !is_due || self.clients[usize::from(client_id)].paused
     }
 
     fn count_client_note(&mut self, note: &ClientNote) {

@@ -14,8 +14,8 @@ impl World {
         match note {
             Note::Leading { recovered, .. } => self.mark_leader(id, *recovered),
             Note::Proposed { index, recovered: false, .. } => {
-                let full = index.0 - self.applied(id).0.min(index.0) >= self.scenario.cluster.window;
-                sometimes!(self.outcome, WindowFull, full);
+                let is_window_full = index.0 - self.applied(id).0.min(index.0) >= self.scenario.cluster.window;
+                sometimes!(self.outcome, WindowFull, is_window_full);
             }
             Note::Proposed { digest, recovered: true, .. } => {
                 sometimes!(self.outcome, HoleFilled, *digest == Batch::noop().digest());

@@ -196,8 +196,8 @@ impl World {
     /// goes down first.
     fn report_link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
         let current = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
-        let before = *current;
-        if up && before == Some(incarnation) || !up && before != Some(incarnation) {
+        let previous_incarnation = *current;
+        if up && previous_incarnation == Some(incarnation) || !up && previous_incarnation != Some(incarnation) {
             return;
         }
         *current = up.then_some(incarnation);
@@ -205,7 +205,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Link { node, peer, up });
         }
-        if up && before.is_some() {
+        if up && previous_incarnation.is_some() {
             self.step_node(node, Input::Link { peer, up: false }, None);
         }
         self.step_node(node, Input::Link { peer, up }, None);

@@ -27,7 +27,7 @@ impl Extents {
             if end <= from {
                 break;
             }
-            let bytes = self.by_offset.remove(&start).expect("just found");
+            let bytes = self.by_offset.remove(&start).expect("the range search has just found this extent");
             if start < from {
                 self.by_offset.insert(start, bytes.slice(..(from - start) as usize));
             }

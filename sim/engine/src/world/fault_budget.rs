@@ -287,12 +287,12 @@ impl FaultBudget {
     pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         self.damage_undetected.remove(id);
         let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
-        let complete =
+        let is_complete =
             has_base_state && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
-        if complete {
+        if is_complete {
             self.mark_clean(id);
         }
-        complete || self.allows_excess_damage || self.damaged.contains(id)
+        is_complete || self.allows_excess_damage || self.damaged.contains(id)
     }
 
     /// Whether the disk of a node was damaged before its latest start, and is not repaired.

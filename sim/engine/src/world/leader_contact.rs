@@ -32,7 +32,7 @@ struct Heartbeat {
     leader: NodeId,
     arrived_at: Time,
     /// The earliest time at which the member may suspect the leader.
-    missing_at: Time,
+    may_suspect_at: Time,
     has_uncommitted_batch: bool,
 }
 
@@ -43,9 +43,9 @@ impl LeaderContact {
         self.arriving = None;
         match *input {
             Input::Peer { from: leader, message: PeerMessage::Heartbeat { .. } } => {
-                let (status, missing_at) = (node.status(), now + options.election_timeout);
+                let (status, may_suspect_at) = (node.status(), now + options.election_timeout);
                 let has_uncommitted_batch = status.last > status.commit_index;
-                self.arriving = Some(Heartbeat { leader, arrived_at: now, missing_at, has_uncommitted_batch });
+                self.arriving = Some(Heartbeat { leader, arrived_at: now, may_suspect_at, has_uncommitted_batch });
                 if self.commit_index.0 != status.commit_index || !has_uncommitted_batch {
                     self.commit_index = (status.commit_index, now);
                 }
@@ -59,7 +59,7 @@ impl LeaderContact {
             Input::Link { peer, up: false } => {
                 if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
                     let reconnect_timeout = options.heartbeat.times(2).max(Span(options.election_timeout.0 / 4));
-                    last.missing_at = last.missing_at.min(now + reconnect_timeout);
+                    last.may_suspect_at = last.may_suspect_at.min(now + reconnect_timeout);
                 }
             }
             _ => {}
@@ -97,7 +97,7 @@ impl LeaderContact {
                 }
                 _ => continue,
             };
-            if let Some(Heartbeat { leader, arrived_at, .. }) = last.filter(|last| now < last.missing_at) {
+            if let Some(Heartbeat { leader, arrived_at, .. }) = last.filter(|last| now < last.may_suspect_at) {
                 return Err(format!("{action} an election {} after a heartbeat of {leader}", now.since(arrived_at)));
             }
         }

@@ -296,7 +296,7 @@ impl World {
             self.trace(TraceEvent::Resumed { end: Endpoint::Client(client_id) });
         }
         let client = &mut self.clients[usize::from(client_id)];
-        for item in mem::take(&mut client.held) {
+        for item in mem::take(&mut client.deferred) {
             self.count_as_in_flight(&item);
             self.queue.put(now, Class::Ready, item);
         }

@@ -59,8 +59,8 @@ impl World {
         let cluster = &self.scenario.cluster;
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };
         let has_room = payload.len() < cluster.options.limits.watch_response_bytes.min(cluster.watch_credit as usize);
-        let has_scanned_all = next.0 - from.0 >= cluster.store_limits.scanned_changes as u64;
-        if has_room && has_scanned_all && *next <= node.service().revision() {
+        let has_reached_scan_limit = next.0 - from.0 >= cluster.store_limits.scanned_changes as u64;
+        if has_room && has_reached_scan_limit && *next <= node.service().revision() {
             self.outcome.marks.record_limit("scanned_changes");
         }
     }
@@ -80,6 +80,7 @@ pub(super) fn is_fragment(response: &ClientResponse) -> bool {
     matches!(response, ClientResponse::Events { from, next, payload, .. } if from == next && !payload.is_empty())
 }
 
+/// Whether a request gives a watch more credit, so that the member may send more events.
 pub(super) fn returns_credit(request: &ClientRequest) -> bool {
     matches!(request.body, Body::WatchCredit { credit: 1.. })
 }

@@ -314,9 +314,9 @@ impl World {
         for client_id in self.lagging_watchers() {
             text.push_str(&format!(" c{client_id} still lacks events of its watches;"));
         }
-        let (commit_indexes, applied): (Vec<Index>, Vec<Index>) = self.stable_indexes().unzip();
+        let (commit_indexes, applied_indexes): (Vec<Index>, Vec<Index>) = self.stable_indexes().unzip();
         text.push_str(&format!(
-            " the stable members {} have executed {applied:?} with commit indexes {commit_indexes:?}",
+            " the stable members {} have executed {applied_indexes:?} with commit indexes {commit_indexes:?}",
             self.budget.stable_members()
         ));
         text

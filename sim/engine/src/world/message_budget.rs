@@ -64,8 +64,9 @@ impl World {
         let (before, now) = (self.phase_start, self.progress());
         let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(before, now));
         if sent > limit {
-            let took = now.at.since(before.at);
-            let text = format!("everything finished within {took}, but it took {sent} messages; the limit is {limit}");
+            let duration = now.at.since(before.at);
+            let text =
+                format!("everything finished within {duration}, but it took {sent} messages; the limit is {limit}");
             self.report_violation(Oracle::Liveness, text);
         }
     }

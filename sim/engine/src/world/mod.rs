@@ -263,7 +263,7 @@ impl World {
 
     /// Runs a scenario from beginning to end. A panic in a node is reported as a violation.
     pub fn run(&mut self, scenario: &Scenario) -> Outcome {
-        let panicked = catch_unwind(AssertUnwindSafe(|| {
+        let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin();
             self.run_to_end();
@@ -275,7 +275,7 @@ impl World {
             }
         }))
         .err();
-        if let Some(payload) = panicked {
+        if let Some(payload) = panic_payload {
             let text = payload.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
             self.report_violation(Oracle::Health, format!("an assertion failed: {text}"));
@@ -370,8 +370,8 @@ impl World {
         let machines = self.scenario.cluster.nodes;
         self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
         if self.scenario.refinement != Refinement::Off && !self.is_recording_only() {
-            let is_alone = self.scenario.refinement == Refinement::Only;
-            self.ghost().check_refinement(&configuration, is_alone);
+            let is_only_oracle = self.scenario.refinement == Refinement::Only;
+            self.ghost().check_refinement(&configuration, is_only_oracle);
         }
         self.budget.reset(&self.scenario);
         self.format(&configuration);

@@ -178,19 +178,19 @@ impl World {
 
     /// Executes in the model the batches that member `id` is the first to execute.
     fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
-        let (mut requests, mut timed) = (Vec::new(), None);
+        let (mut requests, mut timed_batch) = (Vec::new(), None);
         for output in outputs {
             match *output {
                 Output::Note(Note::Executed { position, session, sequence, .. }) => {
                     requests.push((position, (session, sequence)));
                 }
-                Output::Note(Note::Timed { ref batch }) => timed = Some(batch),
+                Output::Note(Note::Timed { ref batch }) => timed_batch = Some(batch),
                 Output::Note(Note::Applied { index, digest, log_time, .. }) => {
                     if index > self.model_check.last_index() {
-                        self.execute_batch(id, index, (digest, log_time, timed), &requests)?;
+                        self.execute_batch(id, index, (digest, log_time, timed_batch), &requests)?;
                     }
                     requests.clear();
-                    timed = None;
+                    timed_batch = None;
                 }
                 _ => {}
             }
@@ -203,16 +203,16 @@ impl World {
         &mut self,
         id: NodeId,
         index: Index,
-        (digest, log_time, timed): (Digest, Time, Option<&Batch>),
+        (digest, log_time, timed_batch): (Digest, Time, Option<&Batch>),
         requests: &[(u32, WriteKey)],
     ) -> Result<(), String> {
         let epochs = self.ghost().epochs();
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
         let origin = self.processes[usize::from(id.0)].node.as_ref().map(|node| node.origin());
-        let time_of_day = has_log_time.then(|| self.check_time_of_day(digest, timed)).transpose()?;
+        let time_of_day = has_log_time.then(|| self.check_time_of_day(digest, timed_batch)).transpose()?;
         let callers: Vec<_> =
-            timed.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
+            timed_batch.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
         let ModelCheck { model, states, writes, undo_scopes, .. } = &mut self.model_check;
         if let Some(Origin::Started { index: start, first }) = origin
             && start == index
@@ -231,8 +231,9 @@ impl World {
             if self.scenario.workload.users {
                 states.push((index, model.state().clone()));
             }
-            let owned = Some(*session).filter(|_| !write.is_relayed);
-            let Some(caller) = self.rights.executor((model.state(), index), owned, &write.callers, &write.request)
+            let client_session = Some(*session).filter(|_| !write.is_relayed);
+            let Some(caller) =
+                self.rights.executor((model.state(), index), client_session, &write.callers, &write.request)
             else {
                 let (request, callers) = (List::<Operation<'_>>::new(&write.request), &write.callers);
                 let text = format!("{id} executes {request:?} at {index} against the rights of {callers:?}");

@@ -396,8 +396,8 @@ impl Network {
         let is_healed = link.is_healed;
         let chance = |ppm: u32, stream| !is_healed && choose.chance(ppm, stream, &[key]);
         let mut arrivals = Arrivals::default();
-        let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(settings.drop, Stream::Drop);
-        if lost {
+        let is_lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(settings.drop, Stream::Drop);
+        if is_lost {
             counters.count(Counter::MessagesDropped);
             return arrivals;
         }
@@ -406,7 +406,7 @@ impl Network {
         let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slowdown + priority_delay;
         let is_stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
-        let mut first = match effect {
+        let mut first_arrival = match effect {
             Some(Delivery::Delay(fixed_delay)) => {
                 in_order = false;
                 now + fixed_delay
@@ -419,22 +419,23 @@ impl Network {
             }
             _ => now + delay,
         };
-        let late = chance(settings.late, Stream::Late).then(|| choose.span(settings.late_by, Stream::Late, &[key, 1]));
-        if late.is_some() {
+        let late_delay =
+            chance(settings.late, Stream::Late).then(|| choose.span(settings.late_by, Stream::Late, &[key, 1]));
+        if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
         arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
         if is_stream {
-            first = link.last_arrival.max(first + late.unwrap_or(Span::ZERO));
-            arrivals.times[0] = Some(first);
-            self.links[position].last_arrival = first;
+            first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Span::ZERO));
+            arrivals.times[0] = Some(first_arrival);
+            self.links[position].last_arrival = first_arrival;
             return arrivals;
         }
         if in_order {
-            first = link.last_arrival.max(first);
-            self.links[position].last_arrival = first;
+            first_arrival = link.last_arrival.max(first_arrival);
+            self.links[position].last_arrival = first_arrival;
         }
-        arrivals.times[0] = Some(first);
+        arrivals.times[0] = Some(first_arrival);
         if arrivals.damage.is_some() {
             return arrivals;
         }
@@ -445,7 +446,7 @@ impl Network {
             counters.count(Counter::MessagesDuplicated);
             arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slowdown);
         }
-        arrivals.times[2] = late.map(|late| now + late);
+        arrivals.times[2] = late_delay.map(|late_delay| now + late_delay);
         arrivals
     }
 

@@ -273,8 +273,10 @@ impl World {
         }
         let view = match note {
             Note::Executed { session, sequence, .. } if self.processes[usize::from(id.0)].leading.is_some() => {
-                let mut awaited = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
-                let write = awaited.find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
+                let mut pending_operations =
+                    self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
+                let write = pending_operations
+                    .find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
                 return self.overload.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
             }
             // A new leader has to estimate the rate again, so the measurement restarts.
@@ -478,7 +480,7 @@ impl World {
         let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
         self.observe_queue(queued_bytes, bytes_in(interval, load_rate) + value_bytes);
-        let (ramp, measured, disk_rate) =
+        let (ramp_time, measured_time, disk_rate) =
             (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
         let starting_at = |from| Measurement {
             from,
@@ -487,21 +489,21 @@ impl World {
             snapshots: BTreeMap::new(),
             min_queued_bytes: u64::MAX,
         };
-        let measurement = self.overload.measurement.get_or_insert_with(|| starting_at(now + ramp));
+        let measurement = self.overload.measurement.get_or_insert_with(|| starting_at(now + ramp_time));
         if now <= measurement.from {
             return *measurement = starting_at(measurement.from);
         }
         measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
-        if now >= measurement.from + Span(measured.0 / 2) {
+        if now >= measurement.from + Span(measured_time.0 / 2) {
             measurement.min_queued_bytes = measurement.min_queued_bytes.min(queued_bytes);
         }
-        if now < measurement.from + measured {
+        if now < measurement.from + measured_time {
             return;
         }
         // Snapshots use part of a disk's throughput.
         let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
         let disk_capacity =
-            if disk_rate == 0 { u64::MAX } else { bytes_in(measured, disk_rate).saturating_sub(snapshot_bytes) };
+            if disk_rate == 0 { u64::MAX } else { bytes_in(measured_time, disk_rate).saturating_sub(snapshot_bytes) };
         let (capacity, executed_bytes, min_queued_bytes) = (
             measurement.capacity.min(disk_capacity),
             goodput_bytes - measurement.goodput_bytes,
@@ -510,12 +512,13 @@ impl World {
         *measurement = starting_at(now);
         self.outcome.checks.count(Oracle::Goodput);
         if 2 * (executed_bytes + value_bytes) < capacity {
-            let text =
-                format!("goodput was {executed_bytes} bytes in {measured} of overload; the capacity was {capacity}");
+            let text = format!(
+                "goodput was {executed_bytes} bytes in {measured_time} of overload; the capacity was {capacity}"
+            );
             return self.report_violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links, so its measured rate may exceed the bottleneck.
-        self.check_queue(leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured.0));
+        self.check_queue(leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured_time.0));
     }
 
     fn check_resumption(&mut self) {
@@ -550,9 +553,9 @@ impl World {
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
         let Overload { offered_bytes, ended_bytes, goodput_bytes, has_crashed, .. } = self.overload;
-        let (waiting, catch_up) =
+        let (waiting_bytes, catch_up_bytes) =
             (offered_bytes.saturating_sub(ended_bytes), if has_crashed { goodput_bytes } else { 0 });
-        (waiting + catch_up, time_for(waiting, rate).min(deadline) + time_for(catch_up, rate))
+        (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
     }
 
     /// Whether bytes might be queued somewhere. If so, the bounds of the availability oracle do not apply.

@@ -193,7 +193,10 @@ mod tests {
         let event = EventKind::Sends(MessageKind::Accept);
         plan.reset(&[line_on(NodeSelector::Any, event, 1, false)], Some(Recording::Everything));
         assert_eq!(plan.trigger(&accept(0), false, false).len(), 1);
-        assert!(plan.wants(event, true) && plan.wants(EventKind::Outputs, true), "although no trigger waits any more");
+        assert!(
+            plan.wants(event, true) && plan.wants(EventKind::Outputs, true),
+            "recorded events stay wanted after the last trigger has fired"
+        );
         plan.clear();
         assert!(!plan.wants(event, true) && !plan.wants(EventKind::Outputs, true));
     }

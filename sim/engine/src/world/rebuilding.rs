@@ -35,10 +35,10 @@ impl World {
     /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
     fn checks_rebuild(&self) -> bool {
         self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
-            && !self.plans(|action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_)))
+            && !self.plan_has_action(|action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_)))
     }
 
-    fn plans(&self, is_wanted: impl Fn(&Action) -> bool) -> bool {
+    fn plan_has_action(&self, is_wanted: impl Fn(&Action) -> bool) -> bool {
         self.scenario.plan.iter().any(|line| is_wanted(&line.action))
     }
 
@@ -85,10 +85,12 @@ impl World {
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
         self.compare_batches(&mut recovery)?;
 
-        let is_damaged = self.plans(|action| matches!(action, Action::Rot(_)));
+        let is_damaged = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
         // During the faults, a stable member might not know of the bootstrap yet, or have a new disk without a vote.
         let voters = match self.phase {
-            Phase::Safety if self.plans(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => NodeSet::EMPTY,
+            Phase::Safety if self.plan_has_action(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => {
+                NodeSet::EMPTY
+            }
             Phase::Safety => readable,
             _ => survivors,
         };
@@ -102,8 +104,9 @@ impl World {
             self.ghost().chosen_prefix()
         } else {
             self.accept_loss(&mut recovery)?;
-            let known = readable.iter().filter(|_| !is_damaged).map(|id| self.ghost().recorded_commit_index(id));
-            known.max().unwrap_or(Index::ZERO)
+            let known_commit_indexes =
+                readable.iter().filter(|_| !is_damaged).map(|id| self.ghost().recorded_commit_index(id));
+            known_commit_indexes.max().unwrap_or(Index::ZERO)
         };
         let state = recovery.finish().ok().map(|(state, _)| state);
         let applied = state.as_ref().map_or(Index::ZERO, |state| state.applied());
@@ -156,7 +159,7 @@ impl World {
     /// Executes the recovered batches, and compares them and their results with the cluster's.
     fn compare_batches(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
         while let Some((index, digest)) = recovery.execute_next() {
-            let state = recovery.state().expect("it has just executed a batch");
+            let state = recovery.state().expect("a recovery that has executed a batch has a state");
             let outcome = Outcome { digest, log_time: state.log_time(), state_hash: state.state_hash() };
             let ghost = self.ghost();
             if ghost.chosen(index).is_some_and(|it| it != digest)

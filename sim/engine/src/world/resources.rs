@@ -136,7 +136,7 @@ impl World {
         let (mut transferred_at, position) = (self.now(), usize::from(id.0));
         if self.resources.has_limits {
             let action = self.processes[position].disk.in_flight().find(|(other, _)| *other == op);
-            let action = action.expect("it was submitted").1;
+            let action = action.expect("an operation that begins is in flight on its disk").1;
             let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
             if bytes > 0 {
                 transferred_at =
@@ -186,7 +186,10 @@ impl World {
 
     /// Delivers the message that a processor has finished with, and starts on the next one.
     pub(super) fn finish_processing(&mut self, id: NodeId) {
-        let (_, item) = self.resources.processors[usize::from(id.0)].current.take().expect("it was scheduled");
+        let (_, item) = self.resources.processors[usize::from(id.0)]
+            .current
+            .take()
+            .expect("a processor that finishes has a message in progress");
         self.process_next(id);
         self.deliver_to_member(id, item);
     }

@@ -57,10 +57,10 @@ impl Rights {
     /// Records a request that arrives at a member.
     pub fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, applied: Index) {
         // For these gateway requests, the member substitutes its own identity for the caller.
-        let is_of_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
+        let is_sent_as_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
         match action_of(&request.body) {
             None => return,
-            Some(Action::Use(_)) if is_of_member => self.requests.remove(&(id, connection, request.key())),
+            Some(Action::Use(_)) if is_sent_as_member => self.requests.remove(&(id, connection, request.key())),
             Some(_) => self.requests.insert((id, connection, request.key()), (request.clone(), applied)),
         };
         if let RequestKey::Write(session, sequence) = request.key()

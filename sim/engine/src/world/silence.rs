@@ -107,9 +107,10 @@ impl World {
         let stable = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
         let leader = self.resolve(Target::Leader, None).filter(|leader| stable.contains(*leader) && draw(1, 0) == 0);
-        let random_member = stable.iter().nth(draw(stable.len() as u64 - 1, 1) as usize).expect("a core has members");
+        let random_member =
+            stable.iter().nth(draw(stable.len() as u64 - 1, 1) as usize).expect("there is at least one stable member");
         let node = leader.unwrap_or(random_member);
-        let power = draw(1, 2) == 0 && self.clients_notice_power_loss();
+        let is_power_loss = draw(1, 2) == 0 && self.clients_notice_power_loss();
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member. A client that knows none would have
         // nobody to ask for other addresses.
@@ -117,7 +118,7 @@ impl World {
             |client: &SimClient| client.members.iter().any(|other| *other != node && stable.contains(*other));
         let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);
         self.calm.down_member = stays_down.then_some(node);
-        self.crash_stable_member(node, power, restart_after.filter(|_| !stays_down));
+        self.crash_stable_member(node, is_power_loss, restart_after.filter(|_| !stays_down));
     }
 
     /// Whether clients notice a power loss well before the end of the phase. They notice it only when an attempt times

@@ -71,8 +71,8 @@ impl World {
         }
         let StoreClient { requests_begun: number, lease } = self.clients[usize::from(client_id)].store_client;
         let has_users = self.scenario.workload.users;
-        let about_users = if has_users { self.act_as_user(client_id, number) } else { None };
-        let (request, read_mode) = if let Some(request) = about_users {
+        let auth_request = if has_users { self.act_as_user(client_id, number) } else { None };
+        let (request, read_mode) = if let Some(request) = auth_request {
             (request.into(), Some(ReadMode::Leader))
         } else if self.scenario.workload.undo
             && self.sends_random_requests(client_id)
@@ -89,13 +89,13 @@ impl World {
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
-            let is_single = self.is_tenant(client_id) && number % 3 > 0;
+            let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
                 // These reads always get a mode. Through the log, members would refuse them until the cluster has
                 // reached the level that adds stamps.
                 (requests.history_request(), mode.or(Some(ReadMode::Leader)))
             } else {
-                (if is_single { requests.single_operation() } else { requests.request() }, mode)
+                (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)
             }
         } else if has_users {
             self.schedule_store_request(client_id);

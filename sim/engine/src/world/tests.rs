@@ -173,7 +173,9 @@ fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
     assert!(delivered.len() > 3, "{delivered:?}");
     assert_eq!(outcome.counters.get(Counter::MessagesStuck), stuck.len() as u64);
     let on_link = |messages: &[MessageId], link| -> Vec<MessageId> {
-        let link_of = |message_id: &MessageId| sent.iter().find(|(id, _)| id == message_id).expect("it was sent").1;
+        let link_of = |message_id: &MessageId| {
+            sent.iter().find(|(id, _)| id == message_id).expect("every delivered message was sent").1
+        };
         messages.iter().copied().filter(|message_id| link_of(message_id) == link).collect()
     };
     for (_, link) in &sent {
@@ -340,7 +342,7 @@ fn detects_stable_members_that_do_not_converge() {
 
 /// One stable member loses its state.
 fn lose_member_state(world: &mut World) {
-    let member = world.budget.stable_members().iter().next().expect("a core has members");
+    let member = world.budget.stable_members().iter().next().expect("there is at least one stable member");
     world.processes[usize::from(member.0)].node = None;
 }
 
@@ -563,7 +565,9 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
                 .expect("the seed iterator is infinite");
             let (phase2, phase1) = (u32::from(q2), u32::from(q1));
             scenario.cluster.quorum = QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2, phase1 };
-            let Liveness::Core { within, .. } = scenario.liveness else { panic!("liveness is on") };
+            let Liveness::Core { within, .. } = scenario.liveness else {
+                panic!("the filter above keeps only scenarios with a liveness phase")
+            };
             scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "n = {nodes}, Q2 = {q2}, Q1 = {q1}, seed {}", scenario.seed);
@@ -619,7 +623,7 @@ fn lease_of_paused_leader_expires() {
 }
 
 #[test]
-fn runs_are_runs_of_the_model_and_the_check_does_not_change_them() {
+fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() {
     for seed in 0..10 {
         let scenario = generate(Profile::Swarm, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());

@@ -87,9 +87,9 @@ impl World {
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
-        let (paused, full) = (client.paused, client.held.len() >= DEFERRED_MAX);
+        let (paused, is_buffer_full) = (client.paused, client.deferred.len() >= DEFERRED_MAX);
         match item {
-            Scheduled::Response { message_id, .. } if paused && !full => {
+            Scheduled::Response { message_id, .. } if paused && !is_buffer_full => {
                 self.trace(TraceEvent::HeldByPause { message_id: *message_id })
             }
             Scheduled::Response { message_id, .. } if paused => {

@@ -36,7 +36,7 @@ struct Undo {
     planner: Planner,
     applier: Applier,
     /// The number of the client's request that the undo waits for.
-    awaited: u64,
+    awaited_request: u64,
 }
 
 impl UndoClient {
@@ -54,7 +54,7 @@ impl Undo {
         let first = recent.take(1 + random.below(6) as usize).last()?.revision;
         let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
         let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
-        Some(Self { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited: 0 })
+        Some(Self { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited_request: 0 })
     }
 
     /// Builds an interfering request, which changes a key that the undo is about to write.
@@ -90,12 +90,12 @@ impl World {
             return Some(request);
         }
         let Some((_, request)) = undo.applier.request() else {
-            undo.awaited = number;
+            undo.awaited_request = number;
             return undo.planner.request();
         };
         // Timeouts are rare, so one outcome in six is ignored as well, to make the undo resend its request.
         if random.below(6) > 0 {
-            undo.awaited = number;
+            undo.awaited_request = number;
         }
         if self.model_check.undo_scopes.insert(request.clone(), undo.planner.scope()).is_some() {
             self.outcome.marks.insert(Mark::UndoRepeated);
@@ -105,7 +105,7 @@ impl World {
 
     pub(super) fn on_undo_outcome(&mut self, client_id: u8, number: u64, outcome: &Outcome) {
         let slot = &mut self.clients[usize::from(client_id)].undo_client.undo;
-        let Some(mut undo) = slot.take_if(|undo| undo.awaited == number) else { return };
+        let Some(mut undo) = slot.take_if(|undo| undo.awaited_request == number) else { return };
         let is_applying = undo.applier.request().is_some();
         let result = match outcome {
             Outcome::Done { revision, reply } if is_applying => undo.applier.on_reply(*revision, reply),
@@ -127,7 +127,7 @@ impl World {
     fn check_reported_step(&mut self, step: Step<'_>, scope: Scope) {
         let newer = self.model_check.model.changes_in(scope.last.next(), Revision(u64::MAX));
         let mut newer = newer.iter().filter(|change| change.after.key == step.key);
-        let is_true = match step.action {
+        let is_report_correct = match step.action {
             Action::Restore | Action::Delete => {
                 newer.any(|change| content_after(change) == step.wanted.map(|it| (it.value, it.lease)))
             }
@@ -140,7 +140,7 @@ impl World {
             _ => return,
         };
         self.outcome.checks.count(Oracle::Undo);
-        if !is_true {
+        if !is_report_correct {
             let (action, key) = (step.action.name(), step.key.escape_ascii());
             self.report_violation(Oracle::Undo, format!("an undo reports {action} for \"{key}\", which is not true"));
         }
@@ -157,17 +157,17 @@ pub fn check_writes(model: &StoreModel, scope: Scope, (oldest, revision): (Revis
     for write in model.changes_in(revision.next(), Revision(u64::MAX)) {
         let earlier = model.changes_in(Revision(0), write.revision).iter();
         let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
-        let last_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
+        let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
         let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
         // The store cannot know of a key that was deleted before the oldest revision in the history.
         if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
             return fail("overwrites a newer change");
         }
-        let Some(undone) = last_until(scope.last).filter(|change| change.revision >= scope.first) else {
+        let Some(undone) = last_change_until(scope.last).filter(|change| change.revision >= scope.first) else {
             return fail("writes a key that its revisions have not changed");
         };
         let first = if scope.deletions_only { undone.revision } else { scope.first };
-        if content_after(write) != last_until(Revision(first.0 - 1)).and_then(content_after) {
+        if content_after(write) != last_change_until(Revision(first.0 - 1)).and_then(content_after) {
             return fail("writes another state than the earlier one");
         }
         if !scope.with_leases && [write, undone].iter().any(|change| change.after.metadata.lease != LeaseId::NONE) {

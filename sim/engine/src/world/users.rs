@@ -66,7 +66,7 @@ pub(super) fn certified(client_id: u8) -> Caller {
     stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
 }
 
-fn is_missing(users: &Users, request: &AuthRequest<'_>) -> bool {
+fn lacks_effect_of(users: &Users, request: &AuthRequest<'_>) -> bool {
     match *request {
         AuthRequest::AddUser { name, .. } => !users.users.contains_key(name),
         AuthRequest::AddRole { name } => !users.roles.contains_key(name),
@@ -78,21 +78,21 @@ fn is_missing(users: &Users, request: &AuthRequest<'_>) -> bool {
 
 /// A random request about the users and roles of tenants.
 fn random_request(users: &Users, random: &mut Random) -> Bytes {
-    let (name, role, granted) = (*random.pick(&TENANTS), *random.pick(&ROLES), *random.pick(&GRANTED_ROLES));
+    let (name, role, role_to_grant) = (*random.pick(&TENANTS), *random.pick(&ROLES), *random.pick(&GRANTED_ROLES));
     let (key, end) = *random.pick(&INTERVALS);
     let password = format!("p{}", users.status.revision);
-    let held_role = users.users.get(name).and_then(|user| user.roles.last()).map_or(granted, String::as_str);
-    let held = users.roles.get(role).filter(|all| !all.is_empty()).map(|all| random.pick(all));
+    let held_role = users.users.get(name).and_then(|user| user.roles.last()).map_or(role_to_grant, String::as_str);
+    let held_permission = users.roles.get(role).filter(|all| !all.is_empty()).map(|all| random.pick(all));
     let request = match random.below(35) {
         0..10 => {
             let allow = *random.pick(&[Allow::Read, Allow::Write, Allow::Write, Allow::ReadWrite]);
             AuthRequest::GrantPermission { role, key, end, allow }
         }
         10..15 => {
-            let (key, end) = held.map_or((key, end), |it| (&it.key, &it.end));
+            let (key, end) = held_permission.map_or((key, end), |it| (&it.key, &it.end));
             AuthRequest::RevokePermission { role, key, end }
         }
-        15..19 => AuthRequest::GrantRole { user: name, role: granted },
+        15..19 => AuthRequest::GrantRole { user: name, role: role_to_grant },
         19..23 => AuthRequest::RevokeRole { user: name, role: held_role },
         23..26 => AuthRequest::SetPassword { name, password: Some(&password) },
         26 => AuthRequest::DeleteUser { name },
@@ -130,7 +130,7 @@ impl World {
         let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
         let users = self.model_check.model.state().users.clone();
         if client_id == 0 {
-            return match SETUP.iter().find(|request| is_missing(&users, request)) {
+            return match SETUP.iter().find(|request| lacks_effect_of(&users, request)) {
                 Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),
                 _ => (random.below(2) == 0).then(|| random_request(&users, random)),
             };
@@ -146,7 +146,7 @@ impl World {
                 self.send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
             }
             (3, Some(connection)) => {
-                let body = self.theft(client_id, random)?;
+                let body = self.hijack_request(client_id, random)?;
                 self.send_request(connection, ClientRequest::new(FIRST_TAG + number, body));
             }
             (4, _) if users.status.is_enabled => return Some(random_request(&users, random)),
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Tries to hijack another user's session, with a copy of the session's latest write or with a keep-alive.
-    fn theft(&self, client_id: u8, random: &mut Random) -> Option<Body> {
+    fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
         let key @ (session, sequence) = self.rights.latest_owned_write?;
         let write = &self.model_check.writes[&key];
         // The copy may execute once authentication is off. That would contradict a history that records the write as

@@ -25,10 +25,10 @@
 //! deleted. If an election's leader has changed since an observer's read, the watched key has changed too. Either event
 //! makes the recipe send a request.
 //!
-//! # Why correct code never violates the rules for the leader Idle time counts only while the leader is undisturbed,
-//! its window is open, it has executed all its proposals, and its disk is idle. Then the leader needs no other member
-//! for its next step. Only a transfer of leadership holds that step back, for at most one election timeout after an
-//! operator's request.
+//! # Why correct code never violates the rules for the leader
+//! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
+//! its disk is idle. Then the leader needs no other member for its next step. Only a transfer of leadership holds that
+//! step back, for at most one election timeout after an operator's request.
 
 use super::{World, claims::RecipeWait, client::SimClient, network::Arrivals, watches::CONSUME_DELAY_MAX};
 use crate::{oracle::Oracle, scenario::Scenario};

@@ -29,12 +29,12 @@ impl World {
         }
     }
 
-    /// The time of day of an executed client batch. `timed` is that batch, if it carries a time of day.
-    pub(super) fn check_time_of_day(&self, digest: Digest, timed: Option<&Batch>) -> Result<UnixTime, String> {
-        let time = timed.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
+    /// The time of day of an executed client batch. `timed_batch` is that batch, if it carries a time of day.
+    pub(super) fn check_time_of_day(&self, digest: Digest, timed_batch: Option<&Batch>) -> Result<UnixTime, String> {
+        let time = timed_batch.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
         // A cluster with upgrades, or a restored one, may not have reached the level that adds stamps.
-        let is_excused = timed.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
-        match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !is_excused) {
+        let may_lack_time = timed_batch.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
+        match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !may_lack_time) {
             Some(clock) => {
                 Err(format!("executes {digest} with the time {time}, but its leader's clock showed {clock}"))
             }

@@ -161,27 +161,28 @@ impl World {
         self.outcome.checks.count(Oracle::Watch);
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
-        let Some(SimWatch { request, next: reached }) = client.watches.get_mut(&watch) else {
+        let Some(SimWatch { request, next: expected_next }) = client.watches.get_mut(&watch) else {
             let text = format!("c{client_id} gets events of {watch:?}, which it has ended");
             return self.report_violation(Oracle::Watch, text);
         };
-        let from = std::mem::replace(reached, next);
+        let from = std::mem::replace(expected_next, next);
         let request = request.clone();
         let filter = Watch::from_bytes(&request).expect("the client has sent a valid watch");
-        let got: Vec<Change> = List::new(payload).items().map(Change::of).collect();
+        let received: Vec<Change> = List::new(payload).items().map(Change::of).collect();
         let mut expected: Vec<Change> = self.matching_changes(filter, from, next).cloned().collect();
         expected.iter_mut().filter(|_| !filter.previous).for_each(|change| change.before = None);
-        if got != expected || next < from {
-            let text =
-                format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; expected {expected:?}");
+        if received != expected || next < from {
+            let text = format!(
+                "c{client_id} gets {received:?} for the revisions from {from} to {next}; expected {expected:?}"
+            );
             return self.report_violation(Oracle::Watch, text);
         }
-        if !got.is_empty() {
+        if !received.is_empty() {
             self.outcome.marks.record_watch(filter);
         }
-        self.outcome.counters.add(Counter::WatchEvents, got.len() as u64);
+        self.outcome.counters.add(Counter::WatchEvents, received.len() as u64);
         let rng_key = [u64::from(client_id), watch.0, next.0];
-        let should_end = !got.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
+        let should_end = !received.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
         let step = match should_end {
             true => WatchStep::End { watch },
             false if payload.is_empty() => return,

@@ -59,12 +59,16 @@ impl<'p> State<'p> {
     /// earlier ones.
     pub fn step(&mut self, fixed: &dyn Interpretation, action: usize, arguments: &[Value]) -> Result<(), &'p str> {
         let plan = &self.program.actions[action];
-        assert_eq!(arguments.len(), plan.given.len(), "the arguments of {}", plan.name);
+        assert_eq!(arguments.len(), plan.supplied_parameters.len(), "wrong number of arguments for {}", plan.name);
         let Self { tables, variables, changes, .. } = self;
-        plan.given.iter().zip(arguments).for_each(|(parameter, value)| variables[*parameter] = *value);
+        plan.supplied_parameters.iter().zip(arguments).for_each(|(parameter, value)| variables[*parameter] = *value);
         let mut search = Search { fixed, tables, variables, changes };
         if plan.guards.last().is_some_and(|(_, all)| !search.finds(all)) {
-            let (name, _) = plan.guards.iter().find(|(_, query)| !search.finds(query)).expect("the last one fails");
+            let (name, _) = plan
+                .guards
+                .iter()
+                .find(|(_, query)| !search.finds(query))
+                .expect("the query of the last guard has just failed");
             return Err(name);
         }
         plan.updates.iter().for_each(|update| _ = search.finds(update));

@@ -20,7 +20,7 @@ pub struct Program {
 pub(super) struct ActionPlan {
     pub name: String,
     /// The parameters that the caller supplies.
-    pub given: Vec<VariableId>,
+    pub supplied_parameters: Vec<VariableId>,
     /// The query of each guard includes the earlier guards, because all guards must hold for the same values of the
     /// open parameters.
     pub guards: Vec<(String, Query)>,
@@ -80,7 +80,7 @@ impl Program {
 
     /// The name of an action, and its parameters that are not open.
     pub fn signature(&self, action: usize) -> (&str, &[VariableId]) {
-        (&self.actions[action].name, &self.actions[action].given)
+        (&self.actions[action].name, &self.actions[action].supplied_parameters)
     }
 }
 
@@ -103,21 +103,22 @@ impl Planner<'_> {
                 && names.zip(&words[1..]).all(|(name, word)| name == word || *word == "_")
         };
         let action = model.actions.iter().find(fits).ok_or(format!("the model has no action `{signature}`"))?;
-        let is_given = |parameter: &VariableId| words[1..].contains(&model.variables[*parameter].name.as_str());
-        let (given, open): (Vec<_>, Vec<_>) = action.parameters.iter().copied().partition(is_given);
+        let is_supplied = |parameter: &VariableId| words[1..].contains(&model.variables[*parameter].name.as_str());
+        let (supplied_parameters, open): (Vec<_>, Vec<_>) = action.parameters.iter().copied().partition(is_supplied);
         let (mut conditions, mut guards) = (Vec::new(), Vec::new());
-        let mut restricted = Vec::new();
+        let mut restricted_parameters = Vec::new();
         for guard in &action.guards {
             conditions.extend(split((&guard.formula, true)));
-            restricted.clone_from(&open);
-            restricted.retain(|parameter| conditions.iter().any(|(formula, _)| mentions(formula, &[*parameter])));
-            guards.push((guard.name.clone(), self.search(restricted.clone(), conditions.clone(), None)));
+            restricted_parameters.clone_from(&open);
+            restricted_parameters
+                .retain(|parameter| conditions.iter().any(|(formula, _)| mentions(formula, &[*parameter])));
+            guards.push((guard.name.clone(), self.search(restricted_parameters.clone(), conditions.clone(), None)));
         }
-        if restricted != open {
+        if restricted_parameters != open {
             return Err(format!("no guard restricts an open parameter of `{signature}`"));
         }
         let updates = action.updates.iter().map(|update| self.update(update)).collect();
-        Ok(ActionPlan { name: action.name.clone(), given, guards, updates })
+        Ok(ActionPlan { name: action.name.clone(), supplied_parameters, guards, updates })
     }
 
     fn update(&mut self, Update { relation, arguments, variables, condition, adds }: &Update) -> Query {
@@ -169,16 +170,17 @@ impl Planner<'_> {
         if !self.model.symbols[relation].is_state {
             return None;
         }
-        let (free, known): (Vec<_>, Vec<_>) = (0..arguments.len()).partition(|at| contains(&arguments[*at], unbound));
+        let (unbound_columns, key_columns): (Vec<_>, Vec<_>) =
+            (0..arguments.len()).partition(|at| contains(&arguments[*at], unbound));
         let mut variables = Vec::new();
-        for column in &free {
+        for column in &unbound_columns {
             match arguments[*column] {
                 Term::Variable(variable) if !variables.contains(&variable) => variables.push(variable),
                 _ => return None,
             }
         }
-        let key = known.iter().map(|column| arguments[*column].clone()).collect();
-        let (order, orders) = ([known, free].concat(), &mut self.column_orders[relation]);
+        let key = key_columns.iter().map(|column| arguments[*column].clone()).collect();
+        let (order, orders) = ([key_columns, unbound_columns].concat(), &mut self.column_orders[relation]);
         let table = orders.iter().position(|other| *other == order).unwrap_or_else(|| {
             orders.push(order);
             orders.len() - 1

@@ -25,19 +25,20 @@ pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Opti
         solver.tell(&format!("(set-logic QF_FD) {}", grounding.text))?;
         if solver.is_satisfiable()? {
             let solution = Solution { model, truths: minimize(model, &grounding, &mut solver)?, grounding };
-            let broken = goals.iter().copied().find(|goal| solution.truths.contains(&is_broken(goal)));
+            let broken = goals.iter().copied().find(|goal| solution.truths.contains(&broken_proposition(goal)));
             return Ok(Some(Example { broken, words: solution.words(state, broken) }));
         }
     }
     Ok(None)
 }
 
-fn is_broken(goal: &Named) -> String {
+/// The name of the proposition that `goal` is false.
+fn broken_proposition(goal: &Named) -> String {
     format!("broken.{}", goal.name)
 }
 
 /// Splits a goal into the variables of its outer `forall`, if any, and its body.
-fn opened(goal: &Named) -> (&[VariableId], &Formula) {
+fn split_forall(goal: &Named) -> (&[VariableId], &Formula) {
     if let Formula::Forall(variables, body) = &goal.formula { (variables, body) } else { (&[], &goal.formula) }
 }
 
@@ -56,13 +57,13 @@ fn question<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named
         grounding.assert(&formula);
     }
     for goal in goals {
-        let (variables, body) = opened(goal);
+        let (variables, body) = split_forall(goal);
         grounding.declare_free(variables);
         let holds = grounding.formula(body, state);
-        grounding.define(is_broken(goal), &not(&holds));
+        grounding.define(broken_proposition(goal), &not(&holds));
     }
     if !goals.is_empty() {
-        grounding.assert(&any(goals.iter().map(|goal| is_broken(goal))));
+        grounding.assert(&any(goals.iter().map(|goal| broken_proposition(goal))));
     }
     grounding
 }
@@ -93,18 +94,18 @@ impl Solution<'_> {
     fn words(&self, state: State, broken: Option<&Named>) -> String {
         let [mut given, mut before, mut ghosts, mut step, mut after]: [Vec<String>; 5] = Default::default();
         for (id, symbol) in self.model.symbols.iter().enumerate().filter(|(_, symbol)| !self.is_arithmetic(symbol)) {
-            let changes = matches!(state, State::After(action) if action.changes(id));
+            let is_updated = matches!(state, State::After(action) if action.changes(id));
             for tuple in self.grounding.tuples(&symbol.parameters) {
-                let (sentence, held) = (self.sentence(id, &tuple), self.truths.contains(&fact(id, &tuple)));
-                if changes && held != self.truths.contains(&later_fact(id, &tuple)) {
-                    after.push(if held { format!("no longer: {sentence}") } else { sentence.clone() });
+                let (sentence, was_true) = (self.sentence(id, &tuple), self.truths.contains(&fact(id, &tuple)));
+                if is_updated && was_true != self.truths.contains(&later_fact(id, &tuple)) {
+                    after.push(if was_true { format!("no longer: {sentence}") } else { sentence.clone() });
                 }
                 if let Some(sort) = symbol.result {
                     let result = self.value(sort, |value| fact(id, &[&tuple[..], &[value]].concat()));
                     given.extend((self.grounding.size(sort) > 1).then(|| format!("{sentence} is {result}")));
-                } else if held && symbol.is_ghost {
+                } else if was_true && symbol.is_ghost {
                     ghosts.push(sentence);
-                } else if held {
+                } else if was_true {
                     if symbol.is_state { &mut before } else { &mut given }.push(sentence);
                 }
             }
@@ -112,7 +113,7 @@ impl Solution<'_> {
         if let State::After(action) = state {
             step.push(self.call(&action.name, &action.parameters));
         }
-        let broken = broken.iter().map(|goal| self.call(&goal.name, opened(goal).0)).collect();
+        let broken = broken.iter().map(|goal| self.call(&goal.name, split_forall(goal).0)).collect();
         let parts = [
             ("given", given),
             ("before", before),
@@ -148,7 +149,7 @@ impl Solution<'_> {
 
     fn value(&self, sort: SortId, proposition: impl Fn(usize) -> String) -> String {
         let value = (0..self.grounding.size(sort)).find(|value| self.truths.contains(&proposition(*value)));
-        self.name(sort, value.expect("the question demands one value"))
+        self.name(sort, value.expect("the assertions make exactly one value true"))
     }
 
     fn name(&self, sort: SortId, value: usize) -> String {

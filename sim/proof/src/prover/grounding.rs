@@ -16,11 +16,12 @@ pub fn any(parts: impl IntoIterator<Item = String>) -> String {
 }
 
 fn join(operator: &str, neutral: &str, decisive: &str, parts: impl IntoIterator<Item = String>) -> String {
-    let open = parts.into_iter().filter(|part| part != neutral).map(|part| (part != decisive).then_some(part));
-    match open.collect::<Option<Vec<String>>>() {
+    let undecided_parts =
+        parts.into_iter().filter(|part| part != neutral).map(|part| (part != decisive).then_some(part));
+    match undecided_parts.collect::<Option<Vec<String>>>() {
         None => decisive.to_owned(),
-        Some(mut open) if open.len() <= 1 => open.pop().unwrap_or(neutral.to_owned()),
-        Some(open) => apply(operator, open),
+        Some(mut undecided_parts) if undecided_parts.len() <= 1 => undecided_parts.pop().unwrap_or(neutral.to_owned()),
+        Some(undecided_parts) => apply(operator, undecided_parts),
     }
 }
 
@@ -120,8 +121,8 @@ impl<'a> Grounding<'a> {
                 let mut holds = fact(relation, &tuple);
                 for update in action.updates_of(relation) {
                     let applies = any(self.instances(&update.variables, |this| {
-                        let is_meant = this.satisfy(&update.arguments, &|values| (values == tuple).to_string());
-                        all(update.condition.iter().map(|it| this.formula(it, State::Current)).chain([is_meant]))
+                        let matches_tuple = this.satisfy(&update.arguments, &|values| (values == tuple).to_string());
+                        all(update.condition.iter().map(|it| this.formula(it, State::Current)).chain([matches_tuple]))
                     }));
                     holds = if update.adds { any([holds, applies]) } else { all([holds, not(&applies)]) };
                 }
@@ -168,16 +169,16 @@ impl<'a> Grounding<'a> {
     /// The proposition that the values of `terms` satisfy `test`.
     fn satisfy(&self, terms: &[Term], test: &dyn Fn(&[usize]) -> String) -> String {
         let Some((last, others)) = terms.split_last() else { return test(&[]) };
-        let with = |value| self.satisfy(others, &|values| test(&[values, &[value]].concat()));
+        let holds_with = |value| self.satisfy(others, &|values| test(&[values, &[value]].concat()));
         if let Term::Variable(variable) = last
             && let Some(value) = self.values[*variable]
         {
-            return with(value);
+            return holds_with(value);
         }
-        let has = |value| match last {
+        let has_value = |value| match last {
             Term::Variable(variable) => choice(*variable, value),
             Term::Apply(function, terms) => self.satisfy(terms, &|tuple| fact(*function, &[tuple, &[value]].concat())),
         };
-        any((0..self.sizes[self.model.sort_of(last)]).map(|value| all([has(value), with(value)])))
+        any((0..self.sizes[self.model.sort_of(last)]).map(|value| all([has_value(value), holds_with(value)])))
     }
 }

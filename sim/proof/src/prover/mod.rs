@@ -72,10 +72,10 @@ fn full_name(action: &Action, guard: &Named) -> String {
 /// Runs `job` on each item. Returns the results in the order of the items, or else the error messages, without
 /// consecutive duplicates.
 fn in_parallel<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> Result<R, String> + Sync) -> Result<Vec<R>, String> {
-    let share = items.len().div_ceil(thread::available_parallelism().map_or(1, NonZero::get)).max(1);
+    let items_per_thread = items.len().div_ceil(thread::available_parallelism().map_or(1, NonZero::get)).max(1);
     let results: Vec<_> = thread::scope(|scope| {
         let workers: Vec<_> =
-            items.chunks(share).map(|it| scope.spawn(|| Vec::from_iter(it.iter().map(&job)))).collect();
+            items.chunks(items_per_thread).map(|it| scope.spawn(|| Vec::from_iter(it.iter().map(&job)))).collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("no job panics")).collect()
     });
     let mut errors: Vec<String> = results.iter().filter_map(|result| result.as_ref().err().cloned()).collect();

@@ -10,7 +10,7 @@ use std::{
 /// machine's load.
 const WORK_MAX: u64 = 100_000_000;
 
-const MISSING: &str = "the solver z3 is not in PATH. On Debian: `sudo apt-get install z3`. Elsewhere: \
+const MISSING_SOLVER_MESSAGE: &str = "the solver z3 is not in PATH. On Debian: `sudo apt-get install z3`. Elsewhere: \
                        `brew install z3` or `pip install z3-solver`";
 
 pub struct Solver {
@@ -23,11 +23,11 @@ impl Solver {
     pub fn start() -> Result<Self, String> {
         let started = Command::new("z3").arg("-in").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = started.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => MISSING.to_owned(),
+            ErrorKind::NotFound => MISSING_SOLVER_MESSAGE.to_owned(),
             _ => format!("cannot start z3: {error}"),
         })?;
-        let input = process.stdin.take().expect("it is a pipe");
-        let output = BufReader::new(process.stdout.take().expect("it is a pipe"));
+        let input = process.stdin.take().expect("stdin is piped");
+        let output = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut solver = Self { process, input, output };
         // By default the solver skips a command that it does not understand.
         solver.tell("(set-option :error-behavior immediate-exit)").map(|()| solver)

@@ -20,7 +20,7 @@ fn all_questions_about_the_protocol_are_decidable() {
 }
 
 #[test]
-fn an_invariant_is_checked_at_first_and_after_each_action_that_affects_it() {
+fn an_invariant_is_checked_in_the_initial_state_and_after_each_action_that_affects_it() {
     let titles = titles(&format!("{LOCK} invariant a: holds(m) invariant b: held(m) theorem c: held(m)")).unwrap();
     assert_eq!(titles[..3], ["a holds at first", "b holds at first", "c follows from the invariants"]);
     assert_eq!(titles[3..], ["take preserves a", "take preserves b", "release preserves a"]);

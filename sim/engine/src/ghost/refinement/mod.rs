@@ -97,7 +97,7 @@ impl Mapping {
         StepCounts { outside: self.outside.clone(), ..self.model.counts() }
     }
 
-    /// Returns whether the run is still within the model's assumptions.
+    /// Records the number of the current event. Returns whether the run is still within the model's assumptions.
     pub fn begin_event(&mut self, event: u64) -> bool {
         self.event = event;
         if self.has_ended {

@@ -146,7 +146,7 @@ pub struct Cluster {
 
 impl Interpretation for Cluster {
     fn apply(&self, symbol: SymbolId, arguments: &Row) -> Value {
-        self.meanings[symbol].expect("the symbol is fixed")(self, arguments)
+        self.meanings[symbol].expect("only fixed symbols are interpreted, and each has a meaning")(self, arguments)
     }
 
     fn values(&self, sort: SortId) -> &[Value] {
@@ -230,8 +230,8 @@ impl Cluster {
 
     /// The value that stands for this disk in the model, where each disk is a separate member.
     pub fn member(&mut self, node: NodeId, disk: DiskNonce) -> Value {
-        let known = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
-        let member = *self.disks.entry((node, disk)).or_insert(known * NODE_LIMIT + Value::from(node.0));
+        let earlier_disks = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
+        let member = *self.disks.entry((node, disk)).or_insert(earlier_disks * NODE_LIMIT + Value::from(node.0));
         if !self.members.contains(&member) {
             self.members.push(member);
         }

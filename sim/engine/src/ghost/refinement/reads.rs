@@ -142,7 +142,8 @@ impl Mapping {
         if quorum_read.is_none_or(|read| read.epoch != promised.epoch()) {
             self.begin_quorum_read(node, None)?;
         }
-        let QuorumRead { round, epoch, .. } = self.member(node).reader.quorum_read.take().expect("it has begun");
+        let QuorumRead { round, epoch, .. } =
+            self.member(node).reader.quorum_read.take().expect("a quorum read was begun above or earlier");
         for [_, m, ..] in self.model.rows("high_water", &[round]) {
             self.model.attempt(Action::RaiseHighWater, &[round, m, high.0]);
         }

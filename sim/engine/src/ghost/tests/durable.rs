@@ -206,17 +206,18 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
     for (recorded_between, valid) in [(true, true), (false, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        let (made, next, record) = (view(2, N1), view(3, N1), Fact::Committed { index: Index(1), digest: digest(1) });
+        let (first_view, second_view, record) =
+            (view(2, N1), view(3, N1), Fact::Committed { index: Index(1), digest: digest(1) });
         if !recorded_between {
             test.durable(N2, record.clone());
         }
-        test.note(N2, Note::Promised { view: made });
+        test.note(N2, Note::Promised { view: first_view });
         if recorded_between {
             test.durable(N2, record);
         }
-        test.note(N2, Note::Promised { view: next });
-        test.stores_identity(N2, made, 1);
-        test.promises(N2, made, Vec::new());
+        test.note(N2, Note::Promised { view: second_view });
+        test.stores_identity(N2, first_view, 1);
+        test.promises(N2, first_view, Vec::new());
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
     }
 }

@@ -73,8 +73,8 @@ impl ClaimLog {
 
     /// Whether this observer has not reported the current state of the election.
     pub(super) fn is_stale_observer(&self, client_id: u8) -> bool {
-        let seen = self.observers[&client_id];
-        !seen.has_reported || self.leaders.get(seen.index) != self.leaders.last()
+        let progress = self.observers[&client_id];
+        !progress.has_reported || self.leaders.get(progress.index) != self.leaders.last()
     }
 
     /// Whether this is one of the `count` oldest keys of the queue.
@@ -146,28 +146,28 @@ impl World {
     pub(super) fn check_observed(&mut self, client_id: u8, leader: Option<Leader>) {
         self.outcome.checks.count(Oracle::Lock);
         let ClaimLog { observers, leaders, .. } = &mut self.claim_log;
-        let seen = observers.get_mut(&client_id).expect("only observers report leaders");
+        let progress = observers.get_mut(&client_id).expect("only observers report leaders");
         let describe = || match &leader {
             Some(Leader { fence, value }) => {
                 format!("the leader with the token {} and the value \"{}\"", fence.token, value.escape_ascii())
             }
             None => "no leader".to_owned(),
         };
-        let Some(skipped) = leaders[seen.index..].iter().position(|state| *state == leader) else {
+        let Some(skipped) = leaders[progress.index..].iter().position(|state| *state == leader) else {
             let text =
                 format!("c{client_id} observes {}, a state that has not existed since its last report", describe());
             return self.report_violation(Oracle::Lock, text);
         };
-        *seen = ObserverProgress { index: seen.index + skipped, has_reported: true };
+        *progress = ObserverProgress { index: progress.index + skipped, has_reported: true };
         sometimes!(self.outcome, LeaderObserved, leader.is_some());
         self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
     }
 
     /// Checks a change of the store when the first member executes it.
     pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
-        let (now, key, written) =
+        let (now, key, written_number) =
             (self.now(), event.pair.key, parse_number(event.pair.value).filter(|_| !event.deleted));
-        if let Some(token) = written.filter(|_| key == GUARDED_KEY) {
+        if let Some(token) = written_number.filter(|_| key == GUARDED_KEY) {
             let last = std::mem::replace(&mut self.claim_log.last_written_token, token);
             if token < last {
                 let text = format!("the write \"guarded = {token}\" takes effect after \"guarded = {last}\"");
@@ -177,8 +177,8 @@ impl World {
         if !key.starts_with(QUEUE_PREFIX) {
             return;
         }
-        let replaced = self.claim_log.record(event).and_then(|value| parse_number(&value));
-        if let Some((value, before)) = written.zip(replaced).filter(|(value, before)| value < before) {
+        let replaced_number = self.claim_log.record(event).and_then(|value| parse_number(&value));
+        if let Some((value, before)) = written_number.zip(replaced_number).filter(|(value, before)| value < before) {
             self.report_violation(Oracle::Lock, format!("the value of a leader goes back from {before} to {value}"));
         }
         let holder = self.claim_log.holders.iter().find(|(_, holding)| {

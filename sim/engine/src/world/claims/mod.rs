@@ -130,14 +130,17 @@ impl RunningRecipe {
 
     /// Passes an input to the recipe. Returns the outputs and, if a new timer is needed, its simulated time.
     fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
-        let (local, mut outputs) = (self.clock.at(now), Vec::new());
+        let (local_now, mut outputs) = (self.clock.at(now), Vec::new());
         if let RecipeInput::Outcome { request, .. } = &input {
             self.requests.on_outcome(*request);
         }
-        self.recipe.step(local, input, &mut outputs);
+        self.recipe.step(local_now, input, &mut outputs);
         outputs.iter().for_each(|output| self.requests.on_output(output));
         let deadline = self.recipe.deadline();
-        assert!(deadline.is_none_or(|at| at > local), "a recipe's deadline in the past would spin its driver");
+        assert!(
+            deadline.is_none_or(|at| at > local_now),
+            "a recipe's deadline must be in the future, or its driver spins"
+        );
         let timer = deadline.filter(|at| self.timer.replace(*at) != Some(*at));
         (outputs, timer.map(|at| self.clock.when(now, at)))
     }
@@ -370,8 +373,11 @@ impl World {
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
-                self.recipes(client_id).claim.as_mut().expect("observers are not released").ended_at =
-                    Some(clock.at(now));
+                self.recipes(client_id)
+                    .claim
+                    .as_mut()
+                    .expect("only a claim reports its end, never an observer")
+                    .ended_at = Some(clock.at(now));
                 self.stop_holding(client_id);
             }
             Report::Retrying { .. } => {
@@ -402,7 +408,7 @@ impl World {
         if self.check_holder(client_id, holding) {
             self.outcome.marks.record_variant(&kind);
             let is_ending = self.are_claims_ending();
-            let claim = self.recipes(client_id).claim.as_mut().expect("only a claim is held");
+            let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
             let hold_time = if is_ending { Span::ZERO } else { claim.hold_time };
             claim.fence = fence;
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));

@@ -24,7 +24,7 @@ fn change(world: &mut World, key: &[u8], token: u64, value: Option<&str>) {
 }
 
 /// Runs these events in a new world. Returns the oracle that reports a violation, if one does.
-fn violated(claim: ClaimKind, events: impl FnOnce(&mut World)) -> Option<Oracle> {
+fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut World)) -> Option<Oracle> {
     let mut world = World::default();
     world.reset(&Scenario { workload: Workload { claim, ..Workload::default() }, ..Scenario::default() });
     world.begin();
@@ -35,7 +35,7 @@ fn violated(claim: ClaimKind, events: impl FnOnce(&mut World)) -> Option<Oracle>
 #[test]
 fn lock_has_one_holder_and_growing_tokens() {
     let two_claims = |until, token| {
-        violated(ClaimKind::Lock, |world| {
+        violated_oracle(ClaimKind::Lock, |world| {
             world.check_holder(0, holding(5, until));
             world.check_holder(1, holding(token, Time::NEVER));
         })
@@ -48,7 +48,7 @@ fn lock_has_one_holder_and_growing_tokens() {
 #[test]
 fn semaphore_has_no_more_holders_than_permits() {
     let held_by = |clients: u8| {
-        violated(ClaimKind::Semaphore(2), |world| {
+        violated_oracle(ClaimKind::Semaphore(2), |world| {
             (0..clients).for_each(|client_id| {
                 _ = world.check_holder(client_id, holding(9 - u64::from(client_id), Time::NEVER))
             });
@@ -60,7 +60,7 @@ fn semaphore_has_no_more_holders_than_permits() {
 #[test]
 fn key_exists_until_the_holders_deadline() {
     let deleted = |until| {
-        violated(ClaimKind::Lock, |world| {
+        violated_oracle(ClaimKind::Lock, |world| {
             world.check_holder(0, holding(5, until));
             change(world, b"lock/5", 5, None);
         })
@@ -71,7 +71,7 @@ fn key_exists_until_the_holders_deadline() {
 #[test]
 fn key_is_gone_after_an_acknowledged_release() {
     let released = |last_value| {
-        violated(ClaimKind::Lock, |world| {
+        violated_oracle(ClaimKind::Lock, |world| {
             [Some(""), last_value].into_iter().for_each(|value| change(world, b"lock/5", 5, value));
             world.check_released(0, &fence(5));
         })
@@ -83,7 +83,7 @@ fn key_is_gone_after_an_acknowledged_release() {
 fn guarded_writes_and_proclaimed_values_never_go_back() {
     for key in [GUARDED_KEY, b"lock/5"] {
         let written = |values: [&str; 2]| {
-            violated(ClaimKind::Election, |world| {
+            violated_oracle(ClaimKind::Election, |world| {
                 values.into_iter().for_each(|value| change(world, key, 5, Some(value)))
             })
         };
@@ -94,7 +94,7 @@ fn guarded_writes_and_proclaimed_values_never_go_back() {
 #[test]
 fn observer_reports_real_leaders_in_order() {
     let observed = |tokens: &[u64], is_stale: bool| {
-        violated(ClaimKind::Election, |world| {
+        violated_oracle(ClaimKind::Election, |world| {
             world.claim_log.begin_observing(0);
             for (token, value) in [(5, Some("0")), (6, Some("0")), (7, Some("0")), (5, None)] {
                 change(world, &fence(token).key, token, value);

@@ -47,9 +47,9 @@ fn process_crash_keeps_unsynced_writes_until_power_loss() {
     let mut disk = disk_with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
-    assert_eq!(read_byte(&mut disk, 100), b'a', "the page cache still has it");
+    assert_eq!(read_byte(&mut disk, 100), b'a', "the write is still in the page cache");
     let crash_damage = disk.crash_power(|_| Persistence::Lost);
-    assert_eq!((read_byte(&mut disk, 100), crash_damage.lost), (0, 1), "but nothing ever synced it");
+    assert_eq!((read_byte(&mut disk, 100), crash_damage.lost), (0, 1), "the unsynced write is lost");
 }
 
 #[test]
@@ -210,5 +210,5 @@ fn copy_holds_all_readable_data_and_restore_replaces_the_disk() {
     disk.restore();
     assert_eq!((read_byte(&mut disk, 0), disk.files().unwrap()), (1, vec![(SEGMENT, SIZE)]));
     disk.crash_power(|_| Persistence::Lost);
-    assert_eq!(read_byte(&mut disk, 0), 1, "copying the directory syncs it");
+    assert_eq!(read_byte(&mut disk, 0), 1, "the restored copy is durable");
 }

@@ -43,7 +43,7 @@ const FAULTY_STEPS: u64 = 120;
 const CALM_STEPS_MAX: u64 = 400;
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
-/// All that a restore preserves.
+/// The parts of a store that a restore must preserve.
 #[derive(PartialEq, Eq, Debug)]
 struct Truth {
     revision: Revision,
@@ -70,12 +70,13 @@ struct Run<'a> {
     /// Each task that has begun, with its result once it has taken effect.
     tasks: Vec<(Task, Option<Done>)>,
     /// The tasks of crashed followers that may still take effect.
-    orphans: Vec<Task>,
+    orphaned_tasks: Vec<Task>,
     /// The content of each object, and for a base its log index.
     objects: BTreeMap<Object, (Bytes, Index)>,
     /// For each time of day, the last state that the store had at that time.
     truth: BTreeMap<UnixTime, Truth>,
     first_base: Option<Point>,
+    /// Whether compaction has removed changes before the follower read them.
     was_outrun: bool,
     auth_requests: usize,
 }
@@ -108,7 +109,7 @@ fn restore_with_user(drill: &mut Drill, mut store: Store) {
     let state = Machine::new(AnyService::Store(store), configuration.session_ttl());
     for id in drill.cluster.ids().iter() {
         let restoration = Restoration::new(id, &configuration, state.clone(), RestoredLeases::Keep, id.0.into());
-        drill.cluster.replace_disk(id, restoration.expect("its counters are low"));
+        drill.cluster.replace_disk(id, restoration.expect("the counters of a new state cannot overflow"));
     }
 }
 
@@ -139,7 +140,7 @@ impl<'a> Run<'a> {
         };
         let follower =
             Follower::new(options, Catalog::new(CLUSTER, []), Time::ZERO, UnixTime::from_nanos(drill.unix_ns));
-        let (tasks, orphans, objects, truth, first_base, was_outrun, auth_requests) = Default::default();
+        let (tasks, orphaned_tasks, objects, truth, first_base, was_outrun, auth_requests) = Default::default();
         Ok(Self {
             drill,
             random,
@@ -148,7 +149,7 @@ impl<'a> Run<'a> {
             options,
             follower,
             tasks,
-            orphans,
+            orphaned_tasks,
             objects,
             truth,
             first_base,
@@ -165,7 +166,8 @@ impl<'a> Run<'a> {
         Catalog::new(CLUSTER, self.objects.keys().copied())
     }
 
-    /// A base may be ahead of the segments for a while.
+    /// Whether the archive has no gaps, or compaction has outrun the follower so that a gap may stay. A temporary gap
+    /// arises while a base is ahead of the segments.
     fn has_caught_up(&self) -> bool {
         self.was_outrun || self.catalog().gaps().is_empty()
     }
@@ -177,8 +179,8 @@ impl<'a> Run<'a> {
     /// The clock changes only between two steps, so the state at the end of a step is the last one so far with the
     /// store's current time of day.
     fn step(&mut self, has_faults: bool) -> AuditResult {
-        let change = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
-        self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(change * STEP.0.cast_signed());
+        let clock_steps = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
+        self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(clock_steps * STEP.0.cast_signed());
         for id in self.drill.cluster.ids().iter() {
             self.drill.cluster.step(id, Input::TimeOfDay { unix_ns: self.drill.unix_ns });
         }
@@ -214,12 +216,12 @@ impl<'a> Run<'a> {
         }
         if self.one_in(25) {
             let unfinished = self.tasks.drain(..).filter(|(_, done)| done.is_none()).map(|(task, _)| task);
-            self.orphans.extend(unfinished.filter(|task| matches!(task, Task::Store(..) | Task::Delete(_))));
+            self.orphaned_tasks.extend(unfinished.filter(|task| matches!(task, Task::Store(..) | Task::Delete(_))));
             let time_of_day = UnixTime::from_nanos(self.drill.unix_ns);
             self.follower = Follower::new(self.options, self.catalog(), self.drill.cluster.now, time_of_day);
         }
         if self.one_in(5)
-            && let Some(task) = self.orphans.pop()
+            && let Some(task) = self.orphaned_tasks.pop()
         {
             if let Task::Store(..) = task {
                 self.marks.insert(Mark::ArchiveLateSegment);
@@ -313,15 +315,15 @@ impl<'a> Run<'a> {
         Some(state)
     }
 
-    fn check_moments(&mut self, is_whole: bool) -> AuditResult {
+    fn check_moments(&mut self, must_be_complete: bool) -> AuditResult {
         let (catalog, now) = (self.catalog(), self.store()?.time_of_day().unwrap_or_default());
         let kept_from = self.first_base.map(|base| base.time).max(self.options.keep_for.map(|span| now - span));
-        let promised = kept_from..catalog.end().map(|end| end.time);
+        let restorable_times = kept_from..catalog.end().map(|end| end.time);
         for (time, truth) in self.truth.iter().filter(|_| self.random.below(3) == 0).collect::<Vec<_>>() {
             for until in [Until::Time(*time), Until::Revision(truth.revision)] {
                 let plan = match catalog.plan(Some(until)) {
                     Ok(plan) => plan,
-                    Err(why) if is_whole && promised.contains(&Some(*time)) => {
+                    Err(why) if must_be_complete && restorable_times.contains(&Some(*time)) => {
                         return Err(Inconsistency(format!("an archive lacks {until:?}: {why}")));
                     }
                     Err(why) => {
@@ -352,7 +354,7 @@ impl<'a> Run<'a> {
     /// Damages an object, and then removes it.
     fn check_loss(&mut self) -> AuditResult {
         let object = *self.random.pick(&self.objects.keys().copied().collect::<Vec<_>>());
-        let mut content = self.objects.remove(&object).expect("it was just picked").0.to_vec();
+        let mut content = self.objects.remove(&object).expect("the object was picked from this map").0.to_vec();
         let offset = self.random.below(content.len() as u64) as usize;
         content[offset] ^= 1;
         if let Object::Segment(segment) = object {

@@ -88,8 +88,8 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
 fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsistency> {
     let (members, roster) = (drill.cluster.ids(), drill.leader()?.roster());
     let followers: Vec<NodeId> = members.without(roster.node).iter().collect();
-    let failures = (0..random.below(members.len().div_ceil(2) as u64)).map(|_| *random.pick(&followers));
-    let failed: NodeSet = failures.collect();
+    let failure_draws = (0..random.below(members.len().div_ceil(2) as u64)).map(|_| *random.pick(&followers));
+    let failed: NodeSet = failure_draws.collect();
     let mut edit = Edit::default();
     match (random.below(3), failed.iter().next()) {
         (0, _) => {}
@@ -112,7 +112,7 @@ fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsis
     if let (Some(id), Some(bootstrap)) = (joined.iter().next(), roster.bootstrapped) {
         drill.run_for_timeouts(1);
         let actions = journal::format_to_join(id, 100, &drill.cluster.configuration, bootstrap);
-        drill.cluster.replace_disk(id, actions.expect("it is the same cluster"));
+        drill.cluster.replace_disk(id, actions.expect("the bootstrap record matches the drill's configuration"));
         drill.start(id, AnyService::default())?;
         drill.run_for_timeouts(1);
         match random.below(5) {

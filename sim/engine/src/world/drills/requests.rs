@@ -50,7 +50,8 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
     bootstrap(&mut drill)?;
     let (mut revision, _) = drill.write(&[Operation::put(b"key", b"value")])?;
-    let (leader, (session, _)) = (drill.leader()?.status().node, drill.session.expect("the write has opened one"));
+    let (leader, (session, _)) =
+        (drill.leader()?.status().node, drill.session.expect("the write has opened a session"));
 
     for round in 1..=ROUNDS {
         let members = [0, 1].map(|_| NodeId(random.below(size.into()) as u8));

@@ -102,15 +102,15 @@ impl Contents {
         let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
         let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
         let leases = store.leases().filter_map(ttl).collect();
-        let of_users = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
-        let questions = of_users.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
+        let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
+        let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
         let users = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
         let mut contents = Self { entries: entries.collect(), leases, users };
-        contents.remove_orphans();
+        contents.remove_keys_of_missing_leases();
         contents
     }
 
-    fn remove_orphans(&mut self) {
+    fn remove_keys_of_missing_leases(&mut self) {
         self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
     }
 
@@ -173,7 +173,7 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
         for lease in std::mem::take(&mut contents.leases).into_keys() {
             drill.write(&[Operation::Revoke { lease }])?;
         }
-        contents.remove_orphans();
+        contents.remove_keys_of_missing_leases();
         if generation == 0 {
             backup = write_and_back_up(&mut drill, &mut contents)?;
         }
@@ -247,7 +247,7 @@ fn check_contents(
     let (found, mut expected) = (Contents::of(store), old.clone());
     if leases == RestoredLeases::Drop {
         expected.leases.clear();
-        expected.remove_orphans();
+        expected.remove_keys_of_missing_leases();
     }
     audit::compare("restored keys", store.len(), expected.entries.len())?;
     audit::require(found == expected.with_lease_ids_of(&found), "the restored contents differ from the backup")?;
@@ -258,8 +258,8 @@ fn check_contents(
             "a lease has an old id",
         )?;
         // Log time passes only between an election and the next poll, and there are at most two elections.
-        let is_full = lease_times(store, *lease).is_some_and(|(_, left)| left + POLL_INTERVAL.times(2) >= *ttl);
-        audit::require(is_full, "a restored lease lacks its full time to live")?;
+        let has_full_ttl = lease_times(store, *lease).is_some_and(|(_, left)| left + POLL_INTERVAL.times(2) >= *ttl);
+        audit::require(has_full_ttl, "a restored lease lacks its full time to live")?;
     }
     Ok(found)
 }

@@ -232,18 +232,19 @@ impl World {
         self.outcome.counters.count(Counter::EtcdCalls);
         self.etcd_client(client).call_count += 1;
         let (now, number) = (self.now(), self.etcd_client(client).call_count);
-        let bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
+        let random_bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let agent = method.position.map(super::operations::agent_of_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
         let token = self.etcd_client(client).token.clone();
         headers.extend(token.as_ref().map(|(token, _)| ("authorization", &token[..])));
-        let is_json = self.scenario.workload.etcd.uses_json && bits.is_multiple_of(3) && json::serves(method.path);
+        let is_json =
+            self.scenario.workload.etcd.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path);
         let (connection, transport) = if is_json {
             let connection = self.open_etcd_connection(client);
             self.send_segment(connection, true, json::request(method.path, &headers, &requests[0]));
             (connection, Transport::Json { connection })
         } else {
-            headers.extend(bits.is_multiple_of(4).then_some(("hasleader", "true")));
+            headers.extend(random_bits.is_multiple_of(4).then_some(("hasleader", "true")));
             let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
             requests.iter().for_each(|request| stream.send_encoded(request));
             // Only the watch stream stays open for later requests.
@@ -259,7 +260,7 @@ impl World {
             began_at: now,
             executed: self.executed_revision(),
             compacted: self.etcd.compacted,
-            applied: self.applied_behind(connection),
+            applied: self.applied_index_at_member(connection),
             token: token.map(|(_, index)| index),
             number: method.position.is_none().then_some(OPERATIONS_MAX + number),
         };
@@ -287,7 +288,8 @@ impl World {
                 let grpc = Client::with_windows("http://ios", window.unwrap_or(WINDOW_BYTES), WINDOW_BYTES);
                 self.etcd_client(client).grpc = Some((self.open_etcd_connection(client), grpc));
             }
-            let (connection, grpc) = self.etcd_client(client).grpc.as_mut().expect("it was just opened");
+            let (connection, grpc) =
+                self.etcd_client(client).grpc.as_mut().expect("a missing connection was just opened");
             match grpc.open(path, headers) {
                 Ok(Some(stream)) => return (*connection, stream),
                 // This connection accepts no more calls. The loop terminates, because a new connection accepts at

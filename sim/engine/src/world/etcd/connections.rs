@@ -73,7 +73,7 @@ impl World {
 
     /// The applied index of the process that serves a connection. Zero unless the member's end is open, because the
     /// member may restart with a lower index before it serves the connection.
-    pub(super) fn applied_behind(&self, connection: usize) -> Index {
+    pub(super) fn applied_index_at_member(&self, connection: usize) -> Index {
         let Connection { node, member_end, .. } = self.etcd.connections[connection];
         if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }
     }

@@ -78,7 +78,8 @@ impl World {
     }
 
     pub(super) fn turn_gateway(&mut self, id: NodeId) {
-        self.etcd.gateways.get_mut(&id).expect("a timer ends with its gateway").timer = Timer::default();
+        self.etcd.gateways.get_mut(&id).expect("a gateway's timer is cancelled when the gateway is dropped").timer =
+            Timer::default();
         let process = &self.processes[usize::from(id.0)];
         if process.paused || self.settles_at.is_some() || self.etcd.clients.is_empty() {
             return;
@@ -113,7 +114,7 @@ impl World {
 
     fn member_status(&self, id: NodeId) -> MemberStatus {
         let process = &self.processes[usize::from(id.0)];
-        let node = process.node.as_ref().expect("a gateway dies with its node");
+        let node = process.node.as_ref().expect("a gateway exists only while its node runs");
         let store = node.service().store().expect("only the store has etcd clients");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
         let (status, unix_ns) = (node.status(), self.now().0);

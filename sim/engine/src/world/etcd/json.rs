@@ -39,9 +39,10 @@ fn method(path: &str) -> MethodDescriptor {
 
 /// Converts a protobuf-encoded message to an HTTP request with a JSON body.
 pub(super) fn request(path: &str, headers: &[(&str, &str)], message: &[u8]) -> Bytes {
-    let message = DynamicMessage::decode(method(path).input(), message).expect("the client has encoded it");
+    let message =
+        DynamicMessage::decode(method(path).input(), message).expect("the client has encoded a request of this method");
     let body = serde_json::to_string(&message).expect("every message has a JSON form");
-    let url = url_path(path).expect("the method is listed");
+    let url = url_path(path).expect("the method is listed in PATHS");
     let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let length = body.len();
     format!("POST {url} HTTP/1.1\r\nhost: ios\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n{body}")

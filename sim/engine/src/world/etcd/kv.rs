@@ -48,7 +48,7 @@ pub(super) struct RequestGenerator<'a> {
     value: Bytes,
     lease: i64,
     /// The keys that the request does not write yet. etcd refuses a transaction that writes a key twice.
-    unwritten: Vec<u64>,
+    unwritten_keys: Vec<u64>,
 }
 
 fn key(number: u64) -> Bytes {
@@ -72,8 +72,8 @@ impl RequestGenerator<'_> {
 
     /// A recent revision, or one within 1 of the last compaction revision.
     pub fn revision(&mut self) -> i64 {
-        let is_at_edge = self.compacted > 0 && self.random.one_in(3);
-        let (base, spread) = if is_at_edge { (self.compacted + 1, 3) } else { (self.executed, 8) };
+        let is_near_compaction = self.compacted > 0 && self.random.one_in(3);
+        let (base, spread) = if is_near_compaction { (self.compacted + 1, 3) } else { (self.executed, 8) };
         (base - self.random.below(spread) as i64).clamp(1, self.executed.max(1))
     }
 
@@ -106,14 +106,14 @@ impl RequestGenerator<'_> {
         if kind < 3 && depth < 2 && (depth == 0 || kind == 0) {
             return Request::RequestTxn(self.transaction(depth + 1));
         }
-        if kind < 5 || self.unwritten.is_empty() {
+        if kind < 5 || self.unwritten_keys.is_empty() {
             let mut range = self.range();
             if depth == 0 && self.random.one_in(10) {
                 range.revision = self.executed + 1 + self.random.below(2) as i64;
             }
             return Request::RequestRange(range);
         }
-        let key = key(self.unwritten.swap_remove(self.random.below(self.unwritten.len() as u64) as usize));
+        let key = key(self.unwritten_keys.swap_remove(self.random.below(self.unwritten_keys.len() as u64) as usize));
         let prev_kv = self.random.one_in(2);
         if kind == 5 {
             let range_end = if depth == 0 && self.random.one_in(2) { "etcd/l".into() } else { Bytes::new() };
@@ -200,8 +200,8 @@ pub(super) fn revision_of(header: Option<ResponseHeader>) -> Result<i64, String>
 impl World {
     pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
         let (executed, compacted, state) = (self.executed_revision(), self.etcd.compacted, self.etcd_client(client));
-        let (value, lease, unwritten) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
-        RequestGenerator { random, executed, compacted, value, lease, unwritten }
+        let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
+        RequestGenerator { random, executed, compacted, value, lease, unwritten_keys }
     }
 
     pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {
@@ -231,6 +231,7 @@ impl World {
         let RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, .. } = range;
         let range =
             RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, ..Default::default() };
+        // `pairs` collects the entries of the chunks, and is `None` after the last chunk.
         let (request, pairs) = (Request::RequestRange(range.clone()), RefCell::new(Some(Vec::new())));
         let check = move |world: &mut World, context: &Context, reply: Result<RangeStreamResponse, Failure>| {
             let mut chunk = match reply {

@@ -58,7 +58,7 @@ pub(super) struct Lease {
     /// When a client learned that the lease does not exist any more.
     ended_at: Option<Time>,
     /// The key that won the lock or election with this lease. Cleared when the lease's client sends a release.
-    held: Option<LeaderKey>,
+    held_key: Option<LeaderKey>,
 }
 
 #[derive(Default)]
@@ -68,7 +68,7 @@ pub(super) struct LeaseHolder {
     /// Whether the client has already used `lease` for a lock or a campaign.
     has_contended: bool,
     /// The key with which the client last won the lock or election. It may have been deleted since.
-    won: Option<LeaderKey>,
+    won_key: Option<LeaderKey>,
 }
 
 /// A unary method whose violations belong to the oracle `lock`.
@@ -78,9 +78,9 @@ fn method(path: &'static str) -> Method {
 
 impl World {
     pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
-        let LeaseHolder { lease, has_contended, ref won } = self.etcd.clients[usize::from(client)].holder;
+        let LeaseHolder { lease, has_contended, ref won_key } = self.etcd.clients[usize::from(client)].holder;
         let is_over = self.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
-        match (random.below(16), won.clone()) {
+        match (random.below(16), won_key.clone()) {
             (roll, _) if lease == 0 || is_over && roll >= 4 || roll == 15 => self.call_grant(client, random),
             (8.., _) if !has_contended => self.contend(client, lease, random),
             (0 | 1, Some(leader)) | (8..10, Some(leader)) => self.call_proclaim(client, leader),
@@ -139,11 +139,11 @@ impl World {
     fn call_keep_alive(&mut self, client: u8, id: i64, random: &mut Random) {
         let others = self.etcd.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
-        let (sent, answered) = (requests.clone(), Cell::new(0));
+        let (sent, answer_count) = (requests.clone(), Cell::new(0));
         let method = Method { is_stream: true, ..method("/etcdserverpb.Lease/LeaseKeepAlive") };
         self.call(client, method, &requests, move |world, context, reply| {
             let LeaseKeepAliveResponse { id, ttl, .. } = or_check_failure!(reply);
-            let request = sent.get(answered.replace(answered.get() + 1));
+            let request = sent.get(answer_count.replace(answer_count.get() + 1));
             ensure!(request.is_some_and(|request| request.id == id), "lease {id} is answered out of order");
             if ttl == 0 {
                 return world.check_lease_ended(id);
@@ -258,8 +258,8 @@ impl World {
             return Err(format!("{key:?} wins at revision {revision}, but the oldest key is {}", brief(&head)));
         };
         let leader = LeaderKey { name: NAME.into(), key: key.clone(), rev: head.create_revision, lease };
-        self.lease(lease).held = Some(leader.clone());
-        self.etcd_client(context.client).holder.won = Some(leader.clone());
+        self.lease(lease).held_key = Some(leader.clone());
+        self.etcd_client(context.client).holder.won_key = Some(leader.clone());
         self.check_holders()?;
         Ok(leader)
     }
@@ -267,9 +267,14 @@ impl World {
     /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have ended.
     fn check_holders(&self) -> Verdict {
         let head = self.head_of_queue(self.executed_revision());
-        for held in self.etcd.leases.values().filter_map(|lease| lease.held.as_ref()) {
-            let is_head = head.is_some_and(|head| head.create_revision == held.rev);
-            ensure!(is_head || !self.must_exist(held.lease), "{:?} has lost its lock to {}", held.key, brief(&head));
+        for held_key in self.etcd.leases.values().filter_map(|lease| lease.held_key.as_ref()) {
+            let is_head = head.is_some_and(|head| head.create_revision == held_key.rev);
+            ensure!(
+                is_head || !self.must_exist(held_key.lease),
+                "{:?} has lost its lock to {}",
+                held_key.key,
+                brief(&head)
+            );
         }
         Ok(())
     }
@@ -288,7 +293,7 @@ impl World {
     }
 
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
-        self.lease(leader.lease).held = None;
+        self.lease(leader.lease).held_key = None;
         let (key, resign) = (leader.key.clone(), ResignRequest { leader: Some(leader.clone()) });
         let check = move |world: &World, context: &Context, header| {
             let revision = revision_of(header)?;

@@ -42,16 +42,20 @@ impl World {
     pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
         let (id, peer_ur_ls) = (UNKNOWN_MEMBER, vec![UNKNOWN_PEER.to_owned()]);
         match random.below(16) {
-            0 => self.call_refused(
+            0 => self.call_expecting_refusal(
                 client,
                 "/etcdserverpb.Cluster/MemberAdd",
                 MemberAddRequest { peer_ur_ls, is_learner: false },
             ),
-            1 => self.call_refused(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
-            2 => self.call_refused(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id }),
-            3 => {
-                self.call_refused(client, "/etcdserverpb.Cluster/MemberUpdate", MemberUpdateRequest { id, peer_ur_ls })
+            1 => self.call_expecting_refusal(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
+            2 => {
+                self.call_expecting_refusal(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id })
             }
+            3 => self.call_expecting_refusal(
+                client,
+                "/etcdserverpb.Cluster/MemberUpdate",
+                MemberUpdateRequest { id, peer_ur_ls },
+            ),
             4 => self.call_member_list(client, random.one_in(2)),
             5 => self.call_move_leader(client, random),
             6 => self.call_status(client),
@@ -75,7 +79,7 @@ impl World {
     }
 
     /// Requests a change of an unknown member, and checks that it is refused.
-    fn call_refused(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
+    fn call_expecting_refusal(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call(client, Method::unary(path), &[request], |_, _, reply| match reply {
             Ok(()) => Err("a member that does not exist is changed".to_owned()),
             Err(Failure::Error(text)) if text.contains("member not found") || text.contains("no new member") => Ok(()),

@@ -190,9 +190,9 @@ impl<'a> Execution<'a> {
 
     /// Every compare, even in a nested transaction, sees the state before the request. If the range has no entries, a
     /// compare of the value fails, and a compare of any other field takes that field as 0. If `target` is an unknown
-    /// enum value, the two sides count as equal. If `result` is one, the compare holds.
+    /// enum value, the two sides count as equal. If `result` is an unknown enum value, the compare holds.
     fn holds(&self, compare: &Compare) -> bool {
-        let target = compare.target_union.as_ref().expect("simulated clients give an operand");
+        let target = compare.target_union.as_ref().expect("every compare of a simulated client has an operand");
         let holds_for = |entry: &KeyValue| {
             let order = match target {
                 _ if CompareTarget::try_from(compare.target).is_err() => Ordering::Equal,

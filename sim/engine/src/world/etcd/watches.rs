@@ -61,7 +61,7 @@ struct Watch {
 
 impl Watch {
     /// The events that the watch has not yet received, up to the revision `last`.
-    fn missing(&self, revisions: &Revisions, last: i64) -> impl Iterator<Item = Event> {
+    fn missing_events(&self, revisions: &Revisions, last: i64) -> impl Iterator<Item = Event> {
         let WatchCreateRequest { key, range_end, filters, prev_kv, start_revision, .. } = &self.request;
         // A filter has the same number as the type of event that it removes.
         let matches =
@@ -78,7 +78,7 @@ impl Watch {
             last + i64::from(events.is_empty()) >= next,
             "a watch that expects revision {next} goes back to {last}"
         );
-        let expected: Vec<Event> = self.missing(revisions, last).collect();
+        let expected: Vec<Event> = self.missing_events(revisions, last).collect();
         ensure!(
             events == expected,
             "revisions {next} to {last} have the events {}, not {}",
@@ -95,7 +95,8 @@ impl Watches {
     /// notification that reaches the revision `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
-        let awaits_id_or_event = |watch: &Watch| watch.id.is_none() || watch.missing(revisions, last).next().is_some();
+        let awaits_id_or_event =
+            |watch: &Watch| watch.id.is_none() || watch.missing_events(revisions, last).next().is_some();
         self.watches.iter().any(|watch| watch.is_canceled || awaits_progress(watch) || awaits_id_or_event(watch))
     }
 }

@@ -32,15 +32,15 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
         let genesis = configuration.genesis_hash();
         let (mut journal, _) = Journal::open(id, genesis, JournalOptions::default(), &mut disk).unwrap();
         let view = View { round: 1, node: N0 };
-        run(&mut journal, &mut budget, id);
+        run_journal(&mut journal, &mut budget, id);
         journal.append(Record::Accepted { view, index: Index(1), batch: Batch::noop() });
-        run(&mut journal, &mut budget, id);
+        run_journal(&mut journal, &mut budget, id);
     }
     budget
 }
 
 /// Runs a journal until it has written everything, including the id slots that it writes only when idle.
-fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
+fn run_journal(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
     let (mut out, mut now) = (Vec::new(), Time::ZERO);
     for _ in 0..20 {
         now.0 += 1_000_000_000;

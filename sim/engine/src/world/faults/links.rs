@@ -28,12 +28,12 @@ impl World {
         true
     }
 
-    /// Ends one occurrence of a block, and removes the block if this was the `last` occurrence. Returns whether the
-    /// block still existed.
-    fn unblock(&mut self, occurrence: Occurrence, last: bool) -> bool {
+    /// Ends one occurrence of a block, and removes the block if `is_last` says that no occurrence follows. Returns
+    /// whether the block still existed.
+    fn unblock(&mut self, occurrence: Occurrence, is_last: bool) -> bool {
         let block = BlockId(occurrence.line);
         let existed = self.network.set_active(block, false);
-        if existed || last {
+        if existed || is_last {
             if self.listener.is_some() {
                 let clogs = self.network.clogs(block);
                 self.trace(if clogs {
@@ -44,7 +44,7 @@ impl World {
             }
             self.release_unclogged();
         }
-        if last {
+        if is_last {
             self.network.unblock(block);
         }
         existed
@@ -75,8 +75,8 @@ impl Fault for Partition {
         world.block(occurrence, counter, world.numbered_links(&links))
     }
 
-    fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
-        world.unblock(occurrence, last)
+    fn end(&self, world: &mut World, occurrence: Occurrence, is_last: bool) -> bool {
+        world.unblock(occurrence, is_last)
     }
 }
 
@@ -88,8 +88,8 @@ impl Fault for Isolate {
         world.block(occurrence, Counter::Partitions, others.flat_map(|other| [(node, other), (other, node)]).collect())
     }
 
-    fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
-        world.unblock(occurrence, last)
+    fn end(&self, world: &mut World, occurrence: Occurrence, is_last: bool) -> bool {
+        world.unblock(occurrence, is_last)
     }
 }
 
@@ -99,8 +99,8 @@ impl Fault for Cut {
         world.block(occurrence, counter, world.numbered_links(&self.links))
     }
 
-    fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
-        world.unblock(occurrence, last)
+    fn end(&self, world: &mut World, occurrence: Occurrence, is_last: bool) -> bool {
+        world.unblock(occurrence, is_last)
     }
 }
 
@@ -109,8 +109,8 @@ impl Fault for Clog {
         world.block(occurrence, Counter::LinksClogged, world.numbered_links(&self.links))
     }
 
-    fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
-        world.unblock(occurrence, last)
+    fn end(&self, world: &mut World, occurrence: Occurrence, is_last: bool) -> bool {
+        world.unblock(occurrence, is_last)
     }
 }
 

@@ -89,8 +89,8 @@ impl World {
         let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.record_join(id);
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
-        let actions =
-            journal::format_to_join(id, nonce_bits, configuration, bootstrapped).expect("it is the same cluster");
+        let actions = journal::format_to_join(id, nonce_bits, configuration, bootstrapped)
+            .expect("the bootstrap record matches the run's first configuration");
         for action in actions {
             self.budget.record_durable(id, &action);
             self.processes[usize::from(id.0)].disk.apply_now(action);

@@ -30,9 +30,9 @@ pub(crate) trait Fault: fmt::Debug {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
     /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::FaultDuration) field; faults without
-    /// that field never end automatically. `last` is false if another occurrence is planned. Returns whether the
+    /// that field never end automatically. `is_last` is false if another occurrence is planned. Returns whether the
     /// fault can still recur; for example, a partition cannot recur after a `Heal`.
-    fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
+    fn end(&self, _world: &mut World, _occurrence: Occurrence, _is_last: bool) -> bool {
         unreachable!("{self:?} has no duration, so it cannot end")
     }
 }

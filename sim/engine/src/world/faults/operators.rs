@@ -40,7 +40,7 @@ impl Fault for Inspect {
 fn inspection_requests() -> Vec<ClientRequest> {
     // Sessions are registered at index 1 or later, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };
-    let long_key_read = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
+    let long_key_read = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("the request is not empty");
     vec![
         ClientRequest::new(1, Body::Hello),
         ClientRequest::new(2, Admin::Status),

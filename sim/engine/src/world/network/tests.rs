@@ -82,7 +82,7 @@ fn block_can_be_toggled_until_removed() {
     network.block(cut, &[(0, 1)], false);
     network.block(clog, &[(0, 1)], true);
     assert_eq!((network.clogs(cut), network.clogs(clog)), (false, true));
-    assert!(network.set_active(cut, false) && network.set_active(cut, false), "the second time changes nothing");
+    assert!(network.set_active(cut, false) && network.set_active(cut, false), "a second deactivation changes nothing");
     assert_eq!((network.is_blocked(0, 1), network.is_clogged(0, 1), network.is_clogged(1, 0)), (false, true, false));
     assert!(network.set_active(cut, true) && network.is_blocked(0, 1));
     network.unblock(cut);
@@ -127,7 +127,7 @@ fn queue_limit_applies_only_in_the_safety_phase() {
     network.arrived(0, 1);
     assert_eq!([send(&mut network), send(&mut network)], [false, true]);
     network.heal_permanently([NodeId(2)].into_iter().collect());
-    assert!(!send(&mut network), "even on a link that was not healed");
+    assert!(!send(&mut network), "the queue limit ends even on a link that was not healed");
     assert_eq!((counters.get(Counter::MessagesOverflowed), counters.get(Counter::MessagesDropped)), (2, 0));
 }
 

@@ -57,6 +57,6 @@ fn an_idle_leader_must_end_an_expired_lease() {
     let lines = "cluster nodes=1 heartbeat=10ms election_timeout=100ms\nworkload lockers=1 claim=lease lease=1s\n\
                  at 1900ms pause c0\nat 2s c1 get k\nat 3s c1 get k\nat 4s c1 get k\nat 5s c1 get k";
     assert_eq!(violation_text(lines, |_, _| false), None);
-    let text = violation_text(lines, |_, _| true).expect("the lease outlives its time");
+    let text = violation_text(lines, |_, _| true).expect("a lease that is not ended in time is a violation");
     assert!(text.contains("a lease had to expire"), "{text}");
 }
