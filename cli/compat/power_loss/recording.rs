@@ -190,6 +190,8 @@ impl Recording {
                 Effect::Write { offset: descriptor.offset - call.result, bytes: call.data() }
             }
             "pwrite64" => Effect::Write { offset: call.number_from_end(0), bytes: call.data() },
+            // Preallocation changes neither length nor content.
+            "fallocate" if call.has_flag("FALLOC_FL_KEEP_SIZE") => return,
             "fallocate" => Effect::Write { offset: call.number_from_end(1), bytes: vec![0; call.number_from_end(0)] },
             "ftruncate" => Effect::SetLength(call.number_from_end(0)),
             name => panic!("the model does not know {name}"),

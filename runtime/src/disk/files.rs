@@ -207,6 +207,7 @@ impl Files {
         if file.metadata()?.len() > size {
             file.set_len(size)?;
         }
+        preallocate(&file, size);
         // The file is opened without `O_DSYNC` and synced explicitly, because making each of the many small writes
         // durable on its own would take much longer.
         file.write_all(head)?;
@@ -410,6 +411,18 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Reserves `size` bytes in one call, without changing the file's length or content. Otherwise each synced piece of
+/// zeros can become an extent of its own. An inode of ext4 holds four extents, and with more, each later sync also
+/// writes an extent block.
+#[cfg(target_os = "linux")]
+fn preallocate(file: &File, size: u64) {
+    // This only affects the layout. If the disk is full or broken, the writes that follow report it.
+    let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, size);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn preallocate(_: &File, _: u64) {}
 
 /// Allocates `range` so that it reads as zeros, without writing it. Returns false if the file system cannot do that.
 #[cfg(target_os = "linux")]

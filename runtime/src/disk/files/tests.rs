@@ -268,6 +268,19 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn preallocation_reserves_space_and_keeps_the_content() {
+    let (root, _) = fixture();
+    let path = path_of(&root, SEGMENT);
+    fs::write(&path, "left over").unwrap();
+    preallocate(&File::options().write(true).open(&path).unwrap(), 1 << 20);
+    assert_eq!(fs::read(&path).unwrap(), b"left over");
+    let probe = File::create(root.path().join("probe")).unwrap();
+    let can_allocate = rustix::fs::fallocate(&probe, rustix::fs::FallocateFlags::empty(), 0, 1).is_ok();
+    assert_eq!(fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20, can_allocate);
+}
+
+#[test]
 fn only_the_id_table_is_zeroed_while_group_commits_are_large() {
     const TABLE_END: u64 = 100 << 10;
     let (root, files) = fixture();
