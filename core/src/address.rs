@@ -42,7 +42,7 @@ impl Addresses {
 /// Maximum length of a member's address, in bytes: the longest domain name, a colon and a port.
 pub const ADDRESS_MAX: usize = 255 + 6;
 
-/// Whether `text` can be the address of a member: short, and only printable ASCII. This is checked because addresses
+/// Whether `text` is short and printable ASCII, as a member's address must be. This is checked because addresses
 /// come from untrusted endpoints, and are shown to users.
 pub fn is_address(text: &str) -> bool {
     (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())

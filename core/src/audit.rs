@@ -1,6 +1,6 @@
 //! An audit recomputes incrementally maintained counters and indexes, and compares the results with the stored values.
 //!
-//! A counter that leaks affects no reply until the counter reaches a limit, which may take weeks. An audit finds the
+//! A leaking counter has no visible effect until it reaches a limit, which may take weeks. An audit finds the
 //! leak at once. An audit takes time in proportion to the state, so it is meant for tests of a service or a driver:
 //! [`Node::audit`](crate::Node::audit), [`Service::audit`](crate::service::Service::audit).
 

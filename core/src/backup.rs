@@ -6,7 +6,7 @@
 //! lease ids and session ids begin.
 //!
 //! # Why it is safe
-//! - *One backup.* Members refuse each other unless all were restored from the same backup: see
+//! - *One backup.* A restored member refuses every peer that was not restored from the same backup: see
 //!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start entry.* The formatted state depends on no clock. Wall-clock time enters only through the log, so all
@@ -48,9 +48,9 @@ pub struct Restoration<S> {
 }
 
 impl<S: Service> Restoration<S> {
-    /// `state` is the state in the backup. `leases` says whether its leases are kept; all members must pass the same
-    /// value. `random` must be a random number: it distinguishes this disk from the others that are restored from the
-    /// same backup.
+    /// `state` is the state in the backup. `leases` says whether the backup's leases are kept, and must be the same for
+    /// all members. `random` must be a random number: it distinguishes this disk from the others that are restored from
+    /// the same backup.
     ///
     /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(

@@ -17,8 +17,8 @@
 //! arrive together, so they mostly share one caller record.
 //!
 //! All integers are little-endian. A client batch without commands is a *tick*: it only advances log time. A *change*
-//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::backup) cluster. Neither has
-//! commands or a log time.
+//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::backup) cluster. Changes and
+//! starts have no commands and no log time.
 
 use crate::{
     caller::{Caller, CallerRef},
@@ -163,7 +163,7 @@ impl<P> Command<P> {
 }
 
 impl Batch {
-    /// The no-op. It fills an index at which no other batch can have been chosen.
+    /// The no-op. It fills a gap in the log: an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
         Self::from_checked(Bytes::from_static(&[NOOP]))
     }
@@ -422,7 +422,7 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// Returns the batch with log time `stamp`, in an exactly sized buffer, and starts a new, empty batch.
+    /// Returns the batch, stamped with `stamp`, in a buffer without spare capacity. The builder is empty afterwards.
     pub fn finish(&mut self, stamp: Stamp) -> Batch {
         self.bytes[0] = CLIENT;
         self.bytes[1..9].copy_from_slice(&stamp.time.0.to_le_bytes());

@@ -8,8 +8,8 @@
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
 //! ```
-//! The encoding of the anonymous caller is empty. The user field is either a name from a certificate, or starts with a
-//! tag for the kind of [`Principal`]. Tags are control characters, which names cannot contain.
+//! The encoding of the anonymous caller is empty. The user field either holds just a name from a certificate, or starts
+//! with a tag for the kind of [`Principal`]. Tags are control characters, which names cannot contain.
 
 use crate::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};
@@ -100,8 +100,8 @@ impl Caller {
         Self::ANONYMOUS.as_member()
     }
 
-    /// The member's identity with this caller's address. Used for the requests that authenticate this caller, so that
-    /// they count against the caller's fair share.
+    /// This caller as [`Principal::Member`]. A member uses it for the requests that authenticate this caller. The
+    /// address is kept, so those requests count against the caller's fair share.
     #[must_use]
     pub fn as_member(&self) -> Self {
         self.with_principal(&[&[MEMBER]])

@@ -136,7 +136,7 @@ pub enum ConfigurationError {
     OtherApplication,
     /// A change shortens the session lifetime. The value is the current lifetime.
     ShorterTtl(Span),
-    /// A change does not list one distinct disk for each member.
+    /// A change does not list exactly one disk for each member, or lists a disk twice.
     Disks,
     /// A change does not have valid addresses for each member.
     Addresses,
@@ -251,8 +251,8 @@ impl Configuration {
         }
     }
 
-    /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
-    /// configuration. If `disks` is empty, the voting disks stay the same.
+    /// Builds the configuration of `draft`, and checks that it is a permitted successor of `self`, after one or more
+    /// changes. If `disks` is empty, the voting disks stay the same.
     pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
@@ -312,7 +312,8 @@ impl Configuration {
         self.draft.history_bytes
     }
 
-    /// A hash of the configuration. Members refuse each other's links if their genesis hashes differ.
+    /// A hash of the configuration. Members refuse each other's links if the hashes of their initial
+    /// configurations differ.
     pub fn genesis_hash(&self) -> u64 {
         xxh3_64(&self.encode())
     }

@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
 use core::net::IpAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item may exceed the quantum.
+/// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item of a turn may go over this limit.
 const QUANTUM_BYTES: isize = 4 << 10;
 /// The reserve on top of a limit is `limit / RESERVE_DIVISOR`.
 const RESERVE_DIVISOR: usize = 8;
@@ -31,7 +31,7 @@ impl Tenant {
     }
 }
 
-/// Whether a tenant may take more, if it uses `tenant_usage` and all tenants together use `total`. Always true while
+/// Whether a tenant may take more. It uses `tenant_usage`, and all tenants together use `total`. Always true while
 /// `total` is below `limit`. Beyond that, a reserve of `limit / 8` is open to any tenant whose usage is less than the
 /// remaining reserve. So one flooding tenant gets `limit`, a second gets half of the reserve, and light users are still
 /// admitted.
@@ -171,8 +171,8 @@ impl<T> FairQueue<T> {
         self.lanes.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
     }
 
-    /// A conservative estimate of the bytes dequeued up to and including a new item of `tenant`, if nothing else
-    /// arrives.
+    /// Estimates conservatively how many bytes leave the queue until a new item of `tenant` has left too, if nothing
+    /// else arrives.
     pub fn bytes_through(&self, tenant: Tenant, item_bytes: usize) -> usize {
         let tenants = self.lanes.len() + usize::from(!self.lanes.contains_key(&tenant));
         (self.usage(tenant).1 + item_bytes).saturating_mul(tenants).min(self.bytes + item_bytes)

@@ -25,7 +25,7 @@ pub const BUCKET_BOUNDS: [Span; 15] = [
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     counts: [u64; BUCKET_BOUNDS.len() + 1],
-    /// The sum in nanoseconds. With a million requests always waiting, 64 bits would overflow within hours.
+    /// The sum in nanoseconds. A `u64` would overflow within hours if a million requests were waiting at all times.
     sum_ns: u128,
 }
 

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 /// The configurations that a prefix of the log determines. The current configuration governs the prefix's last index.
 /// The next configuration is known too if the prefix contains the change that introduces it.
 ///
-/// Among the committed entries of epoch e, the first change that introduces epoch e + 1 ends e. If that change is at
-/// index i, and e's window is W, then e governs everything up to i + W - 1. Other changes have no effect.
+/// The end of epoch e is set by the first change to epoch e + 1 that is committed in e. If that change is at index i,
+/// and e's window is W, then the last index of e is i + W - 1. Other changes in e have no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigurationHistory {
     current: EpochConfiguration,
@@ -105,8 +105,8 @@ impl ConfigurationHistory {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
     }
 
-    /// The last index of `epoch`, if this prefix determines it. For an epoch that is two or more before the current
-    /// one, this is only an upper bound.
+    /// The last index of `epoch`, if this prefix determines it. If `epoch` is older than the previous epoch, the
+    /// result is only an upper bound.
     #[inline]
     pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
         let later_epoch = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_ends_one_window_after_the_first_change_to_the_next() {
+    fn next_epoch_begins_one_window_after_the_first_change_that_introduces_it() {
         let changes = [(3, 2, 9), (5, 1, 2), (6, 1, 7), (7, 2, 8), (10, 2, 1)];
         let check = |length, (epoch, first, window), end| {
             let history = history(&changes, length);

@@ -144,7 +144,7 @@ impl Epoch {
 }
 
 /// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only the member `node` may lead the
-/// view, and only once.
+/// view, and it may become leader of that view only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
     /// Increases with each election attempt. The upper bits are the epoch, so that every comparison of views compares
@@ -181,7 +181,7 @@ impl View {
     }
 }
 
-/// Epoch 0 is left out, as in `4.n1`; later epochs are a prefix, as in `2:4.n1`.
+/// The text form is `epoch:round.node`, as in `2:4.n1`. Epoch 0 is left out, as in `4.n1`.
 impl fmt::Display for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.epoch() > Epoch::ZERO {
@@ -233,7 +233,7 @@ pub struct Digest(pub u64);
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Marks a disk that the cluster has refused: no node opens that disk again. No real count gets this high.
+    /// Marks a disk that the cluster has refused: no node opens that disk again. No real count of starts is this high.
     pub const RETIRED: Incarnation = Incarnation(u64::MAX / 2 - 1);
 }
 
@@ -265,7 +265,7 @@ impl ConnectionId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
     /// The index of the batch that registered it. In a restored cluster, an offset is added to the log index, so that
-    /// the numbering starts at the cluster's first revision.
+    /// these indexes start at the restored cluster's first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,

@@ -2,7 +2,7 @@
 //!
 //! | level | adds |
 //! | ---: | --- |
-//! | 1 | everything else that this program does |
+//! | 1 | everything that no higher level adds |
 //! | 2 | nothing |
 //! | 3 | users and roles, and the owners of sessions and leases |
 //! | 4 | the time and author of each change, and the requests of undo and of the archive |
@@ -12,9 +12,9 @@
 //! [change](crate::configuration::Change) that carries the new level raises the cluster's level permanently. Until then
 //! each member can be downgraded.
 //!
-//! A new cluster has no older version to go back to. So its leader stamps the very first batch with the time of day,
-//! unless a member is known to run an older program. That batch has level 4. It raises the level of the state and of
-//! each data directory, without a configuration change.
+//! A new cluster has no older version to go back to, so it moves to level 4 at once, unless a member is known to run an
+//! older program. For that, its leader stamps the very first batch with the time of day, which is a feature of level 4.
+//! That batch raises the level of the state and of each data directory, without a configuration change.
 //!
 //! # Why an older program does no harm
 //! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So the program never
@@ -29,7 +29,7 @@
 //!
 //! Formats are stable. `core/tests/levels/` has a data directory of each level, which all later versions must open.
 
-/// The level of a new cluster.
+/// The level at which a new cluster starts.
 pub const FIRST_LEVEL: u32 = 1;
 /// The level that introduces users and roles.
 pub const USERS_LEVEL: u32 = 3;

@@ -47,15 +47,15 @@ limits! {
     FetchBytes fetch_bytes = 32 << 10;
     /// Entries in one chunk of a promise, and in one request for omitted batches.
     PromiseEntries promise_entries = 128;
-    /// Payload bytes in one chunk of a promise. For further batches, and for all large ones, only the digest is sent,
-    /// because a promise is retransmitted on a timer.
+    /// Payload bytes in one chunk of a promise. Large batches, and batches beyond this limit, are *omitted*: only their
+    /// digests are sent. The limit is small because a promise is retransmitted on a timer.
     PromiseBytes promise_bytes = 4 << 10;
     /// Payload bytes in one answer with omitted batches; the last batch may exceed the limit.
     OmittedBytes omitted_bytes = 256 << 10;
     /// Proposals in one retransmission. The oldest proposals go first.
     ResendProposals resend_proposals = 16;
-    /// How many indexes beyond its last entry a replica may store a batch. A replica that is further behind fetches
-    /// first.
+    /// The largest distance, in indexes, between a replica's last entry and a new batch that it stores. A replica that
+    /// is further behind fetches the missing entries first.
     LogGapEntries log_gap_entries = 1 << 16;
     /// Effects that wait for the disk. At this limit the replica accepts nothing more until the disk catches up, and
     /// peers retry their requests.
@@ -97,7 +97,7 @@ limits! {
     /// execution. Otherwise a batch whose requests read large values could need a thousand times its own size in
     /// memory. All members must have the same value.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
-    /// Bytes of batches that the log holds in memory. Older batches that were executed are read from the disk.
+    /// Bytes of batches that the log holds in memory. Older, executed batches are read from the disk when needed.
     LogMemoryBytes log_memory_bytes = 64 << 20;
 }
 

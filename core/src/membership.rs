@@ -99,7 +99,7 @@ impl Setting {
 /// A change that an operator requests. All its parts take effect together.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Edit {
-    /// The learners with these ids become members. Ids that are members already stay as they are.
+    /// The learners with these ids become members. An id that is already a member is ignored.
     pub add: NodeSet,
     /// For each of these ids, the learner takes over the vote of the current member.
     pub replace: NodeSet,
@@ -215,7 +215,7 @@ impl Roster {
         }
     }
 
-    /// Whether the configuration in force is that of `change`. The roster may have additional addresses.
+    /// Whether the configuration in force matches `change`. Addresses that `change` leaves out are not compared.
     pub fn shows(&self, change: &Change) -> bool {
         let addresses = self.as_change().addresses;
         let has_addresses = change.addresses.iter().zip(addresses).all(|(wanted, shown)| wanted.or(&shown) == shown);
@@ -242,8 +242,8 @@ impl Roster {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NotAMember(id))?;
             let new = learner(id)?;
-            // Members might reach each other through proxies, so a different peer address proves nothing. Only a
-            // different client address shows that the new disk is on another machine than the old one.
+            // Only a different client address shows that the two disks are on different machines. A different peer
+            // address does not show that, because members might reach each other through proxies.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
             *old = RosterDisk { addresses, ..new.clone() };
@@ -283,7 +283,7 @@ mod tests {
         RosterDisk { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
     }
 
-    /// Three members. New disks have joined as n1 at n1's address, as n2 at a new address, and as n4.
+    /// Three voters, n0 to n2, and three learners: n1 at the voter's address, n2 at a new address, and n4.
     fn roster(quorum: &str) -> Roster {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
         let draft = ConfigurationDraft { members, quorum: quorum.parse().unwrap(), ..Default::default() };

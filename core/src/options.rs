@@ -1,5 +1,5 @@
-//! Local settings of one node: timing, batching, journal layout and limits. Members of one cluster may differ in all of
-//! them, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
+//! Local settings of one node: timing, batching, journal layout and limits. The members of a cluster may use different
+//! values, except in a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
     configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses, message::Launch,
@@ -58,17 +58,17 @@ pub struct Options {
     /// off.
     pub slow_request: Span,
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
-    /// are ready to be answered. A read waits for confirmation, or for the log to be applied.
+    /// are ready to be answered. A read counts as waiting until it is confirmed and enough of the log is applied.
     pub reads_max: usize,
     /// Approximate memory limit for all watches, in bytes. Further watches are refused.
     pub watch_memory: usize,
     /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
-    /// A threshold in bytes for two more rules, each of which triggers a snapshot. Zero turns both rules off.
+    /// A snapshot is also taken if either condition below holds. The value is in bytes. Zero turns both conditions off.
     /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. If
-    ///   the state exceeds 32 MiB, the log must also have grown by the state's size. This rule keeps the log on disk
-    ///   and the work of a restart proportional to the state, and the cost of snapshots proportional to the writes.
+    ///   the state exceeds 32 MiB, the log must also have grown by the state's size. So the log on disk and the work
+    ///   of a restart stay proportional to the state. The cost of snapshots stays proportional to the writes.
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
@@ -92,7 +92,7 @@ pub struct Options {
     /// The addresses of the members, this one included. Once a configuration change specifies addresses, those take
     /// precedence. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
-    /// How this node was started, if the driver provides it. Other members receive this information, and show it to
+    /// How this node was started. The driver may omit this information. Other members receive it, and show it to
     /// operators.
     pub launch: Option<Box<Launch>>,
 }

@@ -293,7 +293,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Single steps. They have no effect on a node that is down.
 
-    /// Feeds one input, and ends the loop iteration unless `defers_end_of_turn` is set.
+    /// Feeds one input, and ends the turn unless `defers_end_of_turn` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {
         self.feed(id, input);
         if !self.defers_end_of_turn {
@@ -301,7 +301,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Ends a loop iteration, then runs further iterations and their disk operations until the node has to wait.
+    /// Ends the current turn, then runs further turns and their disk operations until the node has to wait.
     pub fn finish_turn(&mut self, id: NodeId) {
         for _ in 0..STEPS_MAX {
             let Some(node) = self.node(id) else { return };

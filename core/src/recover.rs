@@ -7,8 +7,8 @@
 //!
 //! # Why nothing acknowledged is lost
 //! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the members
-//! without a sealed disk cannot form a phase 2 quorum. Then each phase 2 quorum includes a sealed disk. So everything
-//! that was ever chosen is found, and the rest of the old cluster chooses nothing more, even if it still runs.
+//! without a sealed disk cannot form a phase 2 quorum. Then each phase 2 quorum includes a sealed disk. So recovery
+//! finds everything that was ever chosen, and the rest of the old cluster chooses nothing more, even if it still runs.
 //!
 //! That holds for each epoch in turn. The next epoch begins only when all entries of the current epoch are chosen, and
 //! recovery then finds those entries too. From there on, the quorums of the next configuration apply. A disk that has
@@ -102,7 +102,7 @@ pub enum RecoveryError {
     NotBootstrapped(NodeId),
     /// This disk belongs to a different cluster than the first disk.
     OtherCluster(NodeId),
-    /// The same disk of this member was given twice, directly or as a copy.
+    /// One disk of this member was added twice, or together with a copy of it.
     DuplicateDisk(NodeId),
     /// This disk was not sealed when it was read.
     NotSealed(NodeId),
@@ -152,7 +152,7 @@ pub struct Recovery<S> {
     state: Option<(Machine<S>, ConfigurationHistory)>,
     /// One past the last index on any disk.
     end: Index,
-    /// Every entry up to this index was chosen before the last disk was sealed.
+    /// The highest commit index on any disk. Every entry up to it was chosen before the last disk was sealed.
     known_commit_index: Index,
 }
 
@@ -245,8 +245,8 @@ impl<S: Service> Recovery<S> {
         self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();
     }
 
-    /// Whether nothing acknowledged is missing: everything that the disks hold is executed, and the missing disks
-    /// cannot have chosen any later entry.
+    /// Whether the state has every acknowledged write: everything that the disks hold is executed, and the missing
+    /// disks cannot have chosen any later entry.
     pub fn is_complete(&self) -> bool {
         let Some((machine, _)) = &self.state else { return false };
         let has_no_later_entries =

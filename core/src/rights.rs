@@ -4,7 +4,7 @@
 use core::{fmt, num::NonZeroU32};
 use serde::{Deserialize, Serialize};
 
-/// How the audit log names a request that is refused because of its caller or session, whatever its payload.
+/// The audit log's name for a request that is refused because of its caller or session, not because of its payload.
 pub(crate) const USE_OF_SESSION: &str = "use of a session";
 
 /// A right that does not depend on keys.
@@ -63,8 +63,8 @@ pub struct AuthStatus {
 /// The limits that an administrator has set for a user. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UserLimits {
-    /// Reads, writes and new watches at each member. Refreshes of leases and sessions have a separate allowance, and
-    /// count only when they exceed it.
+    /// Reads, writes and new watches at each member. Refreshes of leases and sessions have a separate allowance. Only
+    /// the refreshes beyond that allowance count against this limit.
     pub requests_per_second: Option<NonZeroU32>,
     /// Open watches at each member.
     pub watches: Option<NonZeroU32>,

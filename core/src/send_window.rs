@@ -6,7 +6,7 @@
 //!
 //! - The *rate* is the number of bytes that were in flight, divided by the delay until the last of them was
 //!   acknowledged. A sender that uses less than half of the send window does not load the bottleneck, so its samples
-//!   can only raise the rate. The exception is a sample whose delay exceeds the permitted delay.
+//!   can only raise the rate. But a sample whose delay exceeds the permitted delay (see below) may also lower it.
 //! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the *permitted delay*: the
 //!   base delay plus the target queueing delay. Because a write might just miss a group commit, the permitted delay
 //!   includes the base delay a second time; this extra part is at most two target delays.
@@ -15,9 +15,9 @@
 //! - The base delay expires at the end of each *period*. The send window then shrinks to [`WINDOW_MIN`] for one round
 //!   trip, so that the next sample sees an empty queue. Periods are aligned to the clock, so all send windows of a
 //!   member drain together.
-//! - When both directions of a link are busy, they *share* one round trip. If one send window then permitted more
-//!   delay, it would starve the other, so both permit the same delay. The base delay of a shared round trip does not
-//!   expire, because a new sample would include the other direction's queue.
+//! - When both directions of a link are busy, they *share* one round trip. Both send windows then permit the same
+//!   delay, because the one with the larger delay would starve the other. The base delay of a shared round trip does
+//!   not expire, because a new sample would include the other direction's queue.
 //! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
 //!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
 //!   where other users can overtake it.
@@ -41,7 +41,7 @@ const PERIOD_TIMEOUTS: u64 = 4;
 const RATE_GROWTH_DIVISOR: u64 = 4;
 /// The permitted delay of a shared round trip, as a multiple of the target delay.
 const SHARED_DELAY_FACTOR: u64 = 4;
-/// A short send window permits this fraction of the target delay.
+/// A short send window permits only the target delay divided by this number.
 const SHORT_DELAY_DIVISOR: u64 = 32;
 /// A send window is not shortened below this many bytes. The jitter of a disk may exceed the short delay, and would
 /// otherwise shrink the send window to nothing.
@@ -109,7 +109,7 @@ impl SendWindow {
         self.in_flight
     }
 
-    /// The number that [`SendWindow::send`] was given for the oldest flight that is not acknowledged.
+    /// The number of the oldest unacknowledged flight, as passed to [`SendWindow::send`].
     pub fn oldest(&self) -> Option<u64> {
         self.flights.front().map(|flight| flight.number)
     }
@@ -131,7 +131,7 @@ impl SendWindow {
         self.short_delay().map_or(full_capacity, |delay| full_capacity.min(bytes_in(delay).max(SHORT_WINDOW_MIN)))
     }
 
-    /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
+    /// The time that the bottleneck needs for `bytes`; `None` until the sender first saturates the bottleneck.
     pub fn time_for(&self, bytes: u64) -> Option<Span> {
         self.bottleneck_rate.map(|rate| Span(scale(bytes, NANOS_PER_SECOND, rate)))
     }

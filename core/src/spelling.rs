@@ -8,7 +8,8 @@ use alloc::{vec, vec::Vec};
 /// Only this many characters of a word are compared, so that the cost is bounded for any input.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// The known name that is most similar to `word`, if at most one in three letters is wrong. Case is ignored.
+/// The known name that is most similar to `word`, ignoring case. `None` if every name differs in more than a third of
+/// the word's letters. One wrong letter is always tolerated.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let distance_max = (word.chars().count() / 3).max(1);
     let distances = known.into_iter().map(|name| (edit_distance(word, name), name));

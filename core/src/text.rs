@@ -271,7 +271,7 @@ impl Display for Hello {
 impl<P: Display> Display for Promise<P> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Promise {} covers={}..{} end={}", self.view, self.from, self.to, self.end)?;
-        write!(f, " commit={} compacted={}", self.commit_index, self.compacted_below)?;
+        write!(f, " commit={} compacted={}", self.commit_index, self.compacted_through)?;
         flag(f, "loss", self.loss)?;
         list(f, self.entries.iter())
     }

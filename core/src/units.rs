@@ -77,8 +77,8 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
     }
 }
 
-/// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. This is for
-/// commands. Settings require a unit, because in etcd's settings a number without a unit means milliseconds.
+/// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. Commands use
+/// this form. Settings require a unit, because in etcd's settings a number without a unit means milliseconds.
 pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
     match Decimal::parse_prefix(text.trim()) {
         Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),

@@ -1,4 +1,4 @@
-//! The time of day. People read it in the history of keys; no rule of the protocol depends on it.
+//! The time of day. It is shown to users in the history of keys; no rule of the protocol depends on it.
 
 use crate::time::Span;
 use core::{fmt, ops::Sub, str::FromStr};
@@ -25,7 +25,7 @@ impl UnixTime {
         self != Self::UNKNOWN
     }
 
-    /// Zero if `earlier` is later.
+    /// The time from `earlier` to `self`, or zero if that would be negative.
     pub fn since(self, earlier: UnixTime) -> Span {
         Span(NANOS_PER_MILLI).times(self.0.saturating_sub(earlier.0))
     }
@@ -106,7 +106,7 @@ fn parse_days(date: &str) -> Option<u64> {
     Some((1970..year).map(year_length).chain(month_lengths(year).into_iter().take(month)).sum::<u64>() + day)
 }
 
-/// The milliseconds of `HH:MM`, `HH:MM:SS` or `HH:MM:SS.FRACTION`.
+/// Converts `HH:MM`, `HH:MM:SS` or `HH:MM:SS.FRACTION` to milliseconds.
 fn parse_clock(clock: &str) -> Option<u64> {
     let (hour, rest) = clock.split_once(':')?;
     let (minute, rest) = rest.split_once(':').unwrap_or((rest, "0"));

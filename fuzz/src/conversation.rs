@@ -10,7 +10,7 @@
 //!         e0 .. ef     time advances to the next deadline
 //!         f0 .. ff     a link goes down (even) or comes up (odd); bit 1 selects the link
 //! ```
-//! Frames get valid checksums. A frame that still does not decode is ignored.
+//! The checksums of each frame are corrected before decoding. A frame that still does not decode is ignored.
 
 use crate::{
     cluster::{Cluster, advance_time, config, formatted},
@@ -32,8 +32,8 @@ const FOLLOWER: NodeId = NodeId(1);
 const OTHER_FOLLOWER: NodeId = NodeId(2);
 const CLIENT: ConnectionId = ConnectionId(1);
 
-/// A node must not panic on any message, and all of its own messages must fit a frame. It is allowed to stop itself,
-/// for example because a peer lies about commits or its own disk refuses an operation.
+/// A node must not panic on any message, and each message that it sends must fit into a frame. The node may stop
+/// itself, for example because a peer lies about commits or its own disk refuses an operation.
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
     let (id, others) = roles(*role);
@@ -114,7 +114,7 @@ fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
 /// - a client writes;
 /// - an election takes place;
 /// - a member returns after missing a few entries;
-/// - a member returns after missing entries that no log holds any more.
+/// - a member returns after missing so many entries that it needs a snapshot.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let session = fixture().session;
     let writing = record_inputs(|cluster| {
@@ -197,8 +197,8 @@ fn client_requests() -> Vec<u8> {
 /// Maximum number of messages in a sample.
 const SAMPLE_MESSAGES_MAX: usize = 24;
 
-/// Records the messages that the leader and the follower receive while `run` runs, and returns one fuzz input for each
-/// of the two.
+/// Records the messages that the leader and the follower receive during the call of `run`. Returns one fuzz input for
+/// each of the two members.
 fn record_inputs(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
     let mut cluster = fixture().cluster.clone();
     run(&mut cluster);
@@ -276,7 +276,7 @@ mod tests {
         Some([&head, header.as_slice(), payload].concat())
     }
 
-    /// Replaces each number in real messages by zero, one, and values at the ends of ranges.
+    /// Replaces each number in the sample messages with boundary values, such as 0, 1 and `u64::MAX`.
     #[test]
     fn boundary_values_in_messages_never_panic() {
         let edges = [0, 1, 63, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX - 1, u64::MAX];

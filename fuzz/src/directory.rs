@@ -1,6 +1,6 @@
-//! A data directory in memory, and the compact format in which inputs describe it.
+//! A data directory in memory, and the compact format in which a fuzzer's input describes one.
 //!
-//! Directories consist mostly of zeros, so an input is a list of steps:
+//! The files consist mostly of zeros. So an input does not hold them in full, but lists the steps that build them:
 //!
 //! ```text
 //! 00  file u8  size u32                 creates or replaces a file, filled with zeros

@@ -139,7 +139,7 @@ fn post(path: &str, body: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// Connections with valid requests over HTTP/1.1.
+/// Sample inputs with their names. Each is the bytes of one HTTP/1.1 connection with valid requests.
 fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     let put = post("/v3/kv/put", r#"{"key": "YQ==", "value": "YQ==", "prevKv": true}"#);
     let range = post("/v3/kv/range", r#"{"key": "YQ==", "range_end": "AA==", "limit": "1", "unknown": [null]}"#);
@@ -157,7 +157,7 @@ fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Connections with valid calls.
+/// Sample inputs with their names. Each is the bytes of one connection with valid gRPC or HTTP/1.1 requests.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let key = || Bytes::from_static(b"a");
     let put = || PutRequest { key: key(), value: key(), prev_kv: true, ..Default::default() };

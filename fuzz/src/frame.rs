@@ -49,8 +49,8 @@ pub fn client_frame(bytes: &[u8]) {
 
 fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     check_stream::<M>(bytes);
-    // Checksums reject almost every change to a frame, so only a copy with repaired checksums reaches the decoder
-    // behind the checksum test.
+    // Checksums reject almost every change to a frame, so the message decoder would rarely run. A copy with repaired
+    // checksums does reach that decoder.
     let repaired = with_checksums::<M>(bytes);
     check_stream::<M>(&repaired);
     if let Ok(message) = decode_frame::<M>(&Bytes::from(repaired)) {
@@ -60,7 +60,7 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     }
 }
 
-/// However the bytes are split into reads, they must produce the same messages and the same error.
+/// The bytes must produce the same messages and the same error, no matter how they are split into reads.
 fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     let whole = read_all::<M>([bytes]);
     let part_len = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));
@@ -139,7 +139,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         from: Index(1),
         to: Index(4),
         end: Index(4),
-        compacted_below: Index(0),
+        compacted_through: Index(0),
         commit_index: Index(1),
         loss: false,
         entries: vec![entry(2, Some((VIEW, batch())), None), entry(3, Some((VIEW, Batch::noop())), Some(unknown))],

@@ -141,8 +141,8 @@ const SETTLE_ROUNDS_MAX: usize = 1000;
 const NODE: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
-/// give a reason. After opening it must become leader and execute the recovered entries, unless the log has a gap of
-/// millions of indexes. A leader would have to fill that gap first.
+/// give a reason. If it opens, it then runs for a while, so that it can become leader and execute the recovered
+/// entries. That run is skipped if the log reaches a very high index, because a leader must first fill all gaps.
 fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
@@ -160,14 +160,14 @@ fn check_node(directory: Directory, seal: Seal) {
     assert_eq!(cluster.observer.0, [], "a node without peers sends no messages");
 }
 
-/// Whether the highest recovered index is low enough for a leader to fill all gaps quickly.
+/// Whether the recovered log is so short that a leader can fill all its gaps quickly.
 fn has_short_log(recovered: &Recovered) -> bool {
     let last = recovered.entries.last().map_or(Index::ZERO, |entry| entry.index).max(recovered.commit_index);
     last <= Index(10_000)
 }
 
-/// Repairs the checksum of everything that looks like a part of a journal: blocks with a length, and fixed-size
-/// headers.
+/// Repairs the checksum of everything that looks like a part of a journal: blocks that have a length field, and
+/// fixed-size headers.
 fn repair_checksums(bytes: &mut [u8]) {
     const BLOCK: usize = 4096;
     const HEADER: usize = 96;
@@ -339,8 +339,8 @@ mod tests {
         assert_eq!(find("crashed").entries.len(), 7);
         assert!(find("rotten").entries.iter().any(|entry| entry.unknown.is_some()), "{:?}", find("rotten"));
         assert!(find("unreadable").loss);
-        let seal = find("snapshot").snapshot.expect("its snapshot can be read");
-        assert_eq!((find("snapshot_lost").snapshot, find("snapshot_lost").base), (None, seal.index));
+        let snapshot = find("snapshot").snapshot.expect("its snapshot can be read");
+        assert_eq!((find("snapshot_lost").snapshot, find("snapshot_lost").base), (None, snapshot.index));
         assert!(samples.iter().any(|(_, recovered)| recovered.entries.iter().any(|entry| entry.committed)));
     }
 

@@ -4,11 +4,11 @@
 //! | target | input | property |
 //! | --- | --- | --- |
 //! | `peer_frame` | a peer link | never panics; the same messages and the same error however the bytes are split; a decoded message can be encoded and decoded again |
-//! | `client_frame` | a client connection, in both directions | the same |
+//! | `client_frame` | a client connection, in both directions | the same properties as `peer_frame` |
 //! | `conversation` | the links of a running node | never panics on messages of peers and clients; all of its replies fit a frame |
 //! | `etcd_connection` | an etcd client's connection | never panics; becomes idle |
 //! | `service_request` | a client's payload, a user's command line, a reply | equal stores stay equal; an accepted read changes nothing; replies can be decoded |
-//! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; later records are recovered too |
+//! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
 //! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, however the bytes are split; a new snapshot restores that state |
 //! | `scenario_text` | a scenario file | is refused with a line number and a reason, or can be printed and parsed again |
 //!
@@ -36,7 +36,7 @@ pub struct Target {
     pub check: fn(&[u8]),
     /// The number of inputs that `tests/replay.rs` generates, chosen so that they take about a second.
     pub mutation_count: u32,
-    /// Valid inputs by name, used as seeds of the corpus. The result is deterministic.
+    /// Returns valid inputs with their names, to seed the corpus. The result is deterministic.
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,
 }
 

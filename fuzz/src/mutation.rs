@@ -1,5 +1,5 @@
-//! Generates damaged and random inputs for the stable toolchain, where no coverage guides the search. A seed
-//! determines all inputs, so a failure can be reproduced.
+//! Generates damaged and random inputs for fuzzing on stable Rust, where coverage-guided fuzzing is not available.
+//! A seed determines all inputs, so a failure can be reproduced.
 
 use rand_chacha::{
     ChaCha8Rng,

@@ -167,9 +167,9 @@ fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     );
 }
 
-/// Counts allocations of all three members and the client together. In the protocol, the cost of a batch must not grow
-/// with the number of its requests. A request costs only its encoding, and the data that the store and the sessions
-/// keep for it.
+/// Counts allocations of all three members and the client together. The replicas' allocations per batch must not grow
+/// with the number of requests in the batch. In whole nodes, a request may allocate only for its encoding, and for the
+/// data that the store and the sessions keep.
 fn healthy_cluster_allocates_per_batch() {
     const BATCHES: usize = 640;
     // The number of puts in each batch.

@@ -1,5 +1,5 @@
-//! Runs every target with all committed inputs, the current samples, and a fixed number of mutations of both, on the
-//! stable toolchain.
+//! Runs every fuzz target on the stable toolchain. The inputs are the files committed in `corpus/`, the samples that
+//! the current code generates, and a fixed number of mutations of both.
 
 use fuzz::{TARGETS, Target, mutation::Mutator};
 use std::{fs, panic, path::Path};

@@ -14,7 +14,7 @@ const REFUSALS_BURST: u32 = 10;
 const LIMITERS_MAX: usize = 1024;
 /// All rate limits start anew after this time, so that a tenant cannot silence the log for long.
 const LIMITERS_TTL: Span = Span::secs(60);
-/// Maximum number of remembered downloads, and also of requests that wait for an answer.
+/// Maximum length of each of two lists: the recent snapshot downloads, and the requests that wait for an answer.
 const REMEMBERED_MAX: usize = 64;
 /// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
 /// has disconnected.
@@ -56,7 +56,8 @@ impl AuditLog {
         }
     }
 
-    /// Logs the requests that got no answer, and the number of refusals that no line has reported.
+    /// Logs the requests that got no answer in time. When the rate limits start anew, also logs how many suppressed
+    /// refusals have not been reported yet.
     pub(crate) fn expire(&mut self, now: Time) {
         while let Some(pending) = self.pending.pop_front_if(|first| first.deadline <= now) {
             pending.log("unknown");

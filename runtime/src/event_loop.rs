@@ -56,8 +56,9 @@ use std::{
 const WAKES_PER_ITERATION: usize = 64;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
-/// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
-/// read slowly. Short requests may have long answers, and one read from a socket can contain many such requests.
+/// After this many bytes of answers, the loop stops feeding the node and sends the answers. Sending reveals which
+/// clients read slowly. The limit is needed because one read from a socket can contain many short requests that have
+/// long answers.
 const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
@@ -68,7 +69,7 @@ const DISK_FIRST_CONNECTIONS: usize = 64;
 pub enum End {
     /// The node was asked to stop, and did so in an orderly way.
     Stopped,
-    /// The node fenced itself: it must not continue.
+    /// The node fenced itself: it met a fault after which it must not continue.
     Fenced(Fault),
     /// The system call `poll` failed.
     Poll(io::Error),
@@ -118,8 +119,8 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// The read buffer for peers only. Payloads from peers stay in the log, and each keeps the buffer that holds it
-    /// allocated. If clients shared that buffer, the clients' payloads would stay in memory too.
+    /// The read buffer for peers only. Payloads from peers stay in the log, and a buffer cannot be freed while a
+    /// payload points into it. If clients shared that buffer, the clients' payloads would stay in memory too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,

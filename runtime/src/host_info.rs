@@ -86,7 +86,7 @@ pub(crate) struct HostInfo {
     pub(crate) is_durable: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
-    /// The number of open files that the member needs with the maximum number of connections.
+    /// How many open files the member needs when it has the maximum number of connections.
     pub(crate) open_files_needed: u64,
     /// When the node was started.
     pub(crate) started_at: Time,
@@ -95,7 +95,7 @@ pub(crate) struct HostInfo {
     pub(crate) loopback_address: Arc<OnceLock<SocketAddr>>,
 }
 
-/// Counts the elections that this member takes part in after an election timeout. Such elections begin with a pre-vote.
+/// Counts the unplanned elections that this member takes part in. They begin with an election timeout and a pre-vote.
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
 /// count. Changes of leader, whatever their cause, are counted separately.
 pub(crate) struct ElectionCounter {
@@ -230,8 +230,8 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
-/// The number of open files. Since Linux 6.2, the size of `/proc/self/fd` is this number. The size is tried first,
-/// because counting thousands of entries would delay the event loop.
+/// The number of open files. Linux 6.2 and later report it as the size of the directory `/proc/self/fd`. The entries
+/// are counted only on older kernels, because counting thousands of them delays the event loop.
 fn open_files() -> u64 {
     let directory = "/proc/self/fd";
     match fs::metadata(directory).map_or(0, |directory| directory.len()) {

@@ -16,7 +16,7 @@
 //! ```
 //! A [`Server`] has one thread, whose [event loop](event_loop) feeds a [`Node`](iosdb_core::Node) and performs its
 //! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no protocol
-//! decisions. The simulator does not run it, so it is kept small.
+//! decisions. It is kept small, because the simulator cannot test it.
 
 mod audit_log;
 mod certificates;

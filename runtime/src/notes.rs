@@ -81,8 +81,8 @@ kinds! {
     LimitReached "limit_reached",
 }
 
-/// Warns if the node sends heartbeats more often than its options say. In that case `heartbeat` holds the interval that
-/// the node uses.
+/// Logs a warning if `heartbeat` is `Some`. The value is the heartbeat interval that the node uses because the
+/// configured one is too long for the lease.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(

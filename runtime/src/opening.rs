@@ -16,8 +16,8 @@ use std::{
     thread,
 };
 
-/// A handle through which the opening thread adds listeners to the temporary event loop. Dropping the handle stops that
-/// loop, even after a panic.
+/// A handle through which the thread that starts the member adds listeners to the temporary event loop. Dropping the
+/// handle stops that loop, even after a panic.
 pub(crate) struct Opening<'w> {
     /// Sending `None` stops the temporary event loop.
     listeners: Sender<Option<(Listener, Scope)>>,

@@ -21,15 +21,15 @@ pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
 /// The result of one survey.
 #[derive(Debug)]
 pub struct Overview {
-    /// The report of the member that has asked, from the end of the survey.
+    /// The report of this member, which ran the survey. It is taken when the survey ends.
     pub own: Report,
     pub duration: Span,
-    /// Includes the member that has asked.
+    /// Each member's answer, or the reason why there is none. This member is included.
     pub members: BTreeMap<NodeId, Result<Answer, Silence>>,
     /// The loads in this survey and in earlier ones, oldest first.
     pub(crate) timeline: VecDeque<Arc<Loads>>,
     pub(crate) doctor: Doctor,
-    /// An overview is rendered once, however many callers ask for it.
+    /// The rendered overview. It is cached, so that all callers share one rendering.
     pub(crate) rendered: OnceLock<bytes::Bytes>,
 }
 

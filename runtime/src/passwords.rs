@@ -15,7 +15,7 @@ use std::{
 const BCRYPT_COST_MAX: u32 = 14;
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
-/// Serializes hashing, so that it uses one core and 19 MiB per process, however many threads serve clients.
+/// Allows only one hash at a time. So hashing uses one core and 19 MiB, regardless of how many threads serve clients.
 static HASHING_LOCK: Mutex<()> = Mutex::new(());
 
 /// The Argon2id hash of a password with a new salt, as a PHC string.

@@ -1,5 +1,5 @@
-//! The values that pass between the event loop and the client side: the part of the server that owns the client
-//! connections and their protocols.
+//! The values that pass between the event loop and the client side. The *client side* is the part of the server that
+//! owns the client connections and their protocols.
 //!
 //! ```text
 //! client side --> Input::{Client, FlowControl, ClientClosed}, ClientUsage --> event loop

@@ -84,8 +84,8 @@ impl SlowLog {
     }
 
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
-    /// arrived meanwhile had to wait. Of the requests that the node answered in this step, `heaviest` is the most
-    /// likely cause.
+    /// arrived meanwhile had to wait. `heaviest` is the request that most likely caused the delay, among those answered
+    /// in this step.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold

@@ -1,7 +1,7 @@
 //! The surveys that this member conducts for its clients: a question to every member, and the wait for the answers.
 //!
-//! A browser can reach only one member, and the same may be true of a client behind a load balancer. So that member
-//! passes the question on over the links between members. A survey needs no leader. This file has no clock and no
+//! A browser can reach only one member, and the same may be true of a client behind a load balancer. That member
+//! therefore forwards the question to the other members. A survey needs no leader. This file has no clock and no
 //! socket.
 
 use iosdb_core::{Caller, ConnectionId, NodeId, Span, Time, fair::FairQueue, message::Topic};
@@ -30,6 +30,7 @@ pub enum Silence {
     Timeout,
     /// The member runs a version that does not support surveys, or that answers in another format.
     OtherVersion,
+    /// The member's copy of the users and roles is out of date.
     StaleRights,
 }
 
@@ -82,7 +83,8 @@ impl Surveys {
         has_room
     }
 
-    /// Queues the member's own survey, for which there is always room. No connection gets its result.
+    /// Queues the survey that this member runs for its own overview. The limits of the queue do not apply to it, and no
+    /// connection gets its result.
     pub(crate) fn push_overview(&mut self) {
         let request =
             SurveyRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };

@@ -34,7 +34,7 @@ pub struct CheckArgs {
     json: bool,
 }
 
-/// The number of histories with each verdict other than `ok`.
+/// How many histories were illegal, and how many were undecided.
 #[derive(Default)]
 pub struct VerdictCounts {
     pub illegal: usize,
@@ -97,7 +97,7 @@ fn decide_timed(history: &History) -> (Verdict, u128) {
     let verdict = decide(history);
     let micros = began.elapsed().as_micros();
     match verdict {
-        // Narrowing a contradiction down takes time, but makes the result easier for people to read.
+        // Shrinking the contradiction makes it easier to read. The reported time does not include this work.
         Verdict::Illegal(illegal) => (Verdict::Illegal(shrink_contradiction(history, illegal)), micros),
         verdict => (verdict, micros),
     }

@@ -56,7 +56,8 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
         }
         file_and_text => {
             let (name, scenario) = args.seed.load(args.file.as_deref())?;
-            // The text on the page must reproduce this run, so the file's own text is used only without `--seed`.
+            // The page shows the scenario's text, which must reproduce this run. With `--seed`, the text of the file
+            // would not.
             let text = file_and_text
                 .filter(|_| args.seed.seed.is_none())
                 .map_or_else(|| scenario.to_string(), |(_, text)| text);

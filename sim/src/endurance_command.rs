@@ -9,7 +9,7 @@ pub struct EnduranceArgs {
     /// Number of requests to commit, one per batch
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     commits: u64,
-    /// Number of batches between two snapshots; 0 takes none, so the cluster grows
+    /// Number of batches between two snapshots; 0 disables snapshots, so the log keeps growing
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     snapshot_interval: u64,
     /// Seed of all random choices

@@ -30,7 +30,7 @@ pub struct ExploreArgs {
     /// Maximum number of linearizable reads: quorum reads with participant_read=on, otherwise leader reads
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=2))]
     reads: u8,
-    /// Replace the last member by a new one at index 1, with window 1. --indexes then counts the entries after that
+    /// Replace the last member: the change is at index 1, the window is 1, and --indexes counts the later entries
     #[arg(long)]
     change: bool,
     /// Run the searches of the CI gate: 3 views, 2 views with a crash, 1 with a membership change, and 2 with a read
@@ -39,7 +39,7 @@ pub struct ExploreArgs {
     /// Settings of the cluster, as in a scenario file, for example "nodes=5 quorum=fixed:1 delegate=1"
     #[arg(long, value_name = "SETTINGS", default_value = "nodes=3")]
     cluster: String,
-    /// Stop after this time even if states are left, for example 90s, 10m, 2h
+    /// Stop after this time (for example 90s, 10m, 2h), even if the search is incomplete
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     limit: Option<Duration>,
     /// Stop after this many million states; a million takes about 60 MB

@@ -27,12 +27,12 @@ const FIGURES_HEADER: &str = "\
 ";
 /// The seeds that run if no report is given.
 const SEEDS: Range<u64> = 0..2000;
-/// The factor by which a measured median may differ from its reference figure. Changing the scenario generator is like
-/// running other seeds, so the factor is well above the difference between two ranges of seeds.
+/// The factor by which a measured median may differ from its reference figure. A change to the scenario generator
+/// has the same effect as running other seeds. So the factor is well above the variation between ranges of seeds.
 const MEDIAN_TOLERANCE: f64 = 1.3;
 /// The tolerance for a 99th percentile is wider, because that percentile depends on a handful of runs.
 const P99_TOLERANCE: f64 = 2.0;
-/// Minimum number of samples of a measurement. With fewer, random variation could exceed the tolerances.
+/// The minimum number of samples that a measurement needs. With fewer, random variation could exceed the tolerances.
 const SAMPLES_MIN: u64 = 200;
 
 #[derive(Args)]

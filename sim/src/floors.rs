@@ -21,7 +21,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
-        // Checked in the seeds that take a backup, request a change, or end with a drill.
+        // The following oracles are checked only in seeds that take a backup, request a change, or end with a drill.
         Oracle::Restore | Oracle::Requests => 3.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 1.2,
@@ -29,8 +29,8 @@ fn floor_percent(oracle: Oracle) -> f64 {
     }
 }
 
-/// Returns a table of the share of seeds in which each oracle checked something, and whether all shares reach their
-/// floor. Profiles exercise different oracles, so each oracle is judged by its highest share in any report.
+/// Returns a table, and whether every oracle reaches its floor. The table shows the share of seeds in which each oracle
+/// checked something. Profiles exercise different oracles, so each oracle is judged by its highest share in any report.
 pub fn table(reports: &[Summary]) -> (String, bool) {
     let mut text = format!("{:<18}{:>16}{:>9}\n", "oracle", "checked in seeds", "floor");
     let mut reaches_all = true;

@@ -2,7 +2,7 @@
 //!
 //! Exit codes:
 //! - 0: the result is as expected
-//! - 1: a violation, or a scenario that did not meet its expectation or has a line without effect
+//! - 1: a property was violated, a scenario did not meet its expectation, or a line of a scenario had no effect
 //! - 2: wrong usage or unreadable input
 //! - 3: the time limit was reached before all seeds were run, or the checker could not decide whether a history is
 //!   linearizable
@@ -82,15 +82,15 @@ enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// List the share of seeds in which each oracle checks something, and the situations and counters that none of
-    /// these JSON reports has reached; succeeds if each share reaches its floor and nothing is unreached
+    /// From JSON reports, list the share of seeds in which each oracle checks something, and the situations and
+    /// counters that no run reached; succeeds if no share is below its floor and everything was reached
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Compare the median and the 99th percentile of the time of a failover with committed figures; succeeds if they
-    /// are close
+    /// Compare the median and the 99th percentile of the failover time with the figures in the repository; succeeds if
+    /// they are close
     Failover(FailoverArgs),
     /// Print the scenario of a seed as text
     Show {
@@ -250,7 +250,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 /// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
-/// Narrates the run in prose. If `events` is set, prints every event and then the run's report instead.
+/// Narrates the run in prose. If `events` is set, it instead prints every event, followed by the run's report.
 fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {

@@ -57,8 +57,8 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// The summary of a run. It ends with suggested commands. `arguments`, such as `--seed 42`, select this run in a
-/// subcommand like `sim explain`; `run_arguments` select it in `sim` without a subcommand.
+/// The summary of a run. It ends with suggested commands. `arguments` is the text that selects this run in a subcommand
+/// like `sim explain`, for example `--seed 42`. `run_arguments` does the same for `sim` without a subcommand.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, run_arguments: &str) -> String {
     let list = |items: &[CounterGroup], if_empty: &str| {
         let phrases = items.iter().filter_map(|(counters, singular, plural)| {

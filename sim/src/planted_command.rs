@@ -21,16 +21,16 @@ pub struct PlantedArgs {
     /// Search for the bugs with `sim explore --gate` instead of seeds
     #[arg(long, conflicts_with_all = ["table", "keep"])]
     explore: bool,
-    /// Search with only the oracle `refinement`; without names, for all bugs that break a rule of the proved model
+    /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
     #[arg(long, conflicts_with_all = ["table", "keep", "explore"])]
     refinement: bool,
     /// Leave the last bug in the copy for inspection
     #[arg(long)]
     keep: bool,
-    /// Run only this many bugs, selected by the key
+    /// Run only this many bugs; `--by` determines which ones
     #[arg(long, value_name = "N", requires = "by")]
     sample: Option<usize>,
-    /// The key of the selection in hexadecimal, for example a commit hash
+    /// A hexadecimal number that determines the bugs of `--sample`, for example a commit hash
     #[arg(long, value_name = "HEX", value_parser = parse_key, requires = "sample")]
     by: Option<u64>,
     /// Write the table to this file instead of standard output; rows of bugs that are not run stay unchanged
@@ -117,8 +117,8 @@ fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-/// The cargo binary that started this program, or else `cargo` from the search path. The former is preferred, because
-/// the latter might belong to a different toolchain.
+/// The cargo binary that started this program, or else `cargo` from the search path. The one on the search path is only
+/// the fallback, because it might belong to a different toolchain.
 #[expect(clippy::disallowed_methods, reason = "only this variable identifies the cargo that started us")]
 fn cargo() -> PathBuf {
     std::env::var("CARGO").map_or_else(|_| "cargo".into(), PathBuf::from)

@@ -172,7 +172,7 @@ impl Percentiles {
 }
 
 impl Summary {
-    /// The report of a campaign, with the files to which its failures were saved.
+    /// Builds the report of a campaign. `violations` names the files to which the failed runs were saved.
     pub fn new(
         campaign: &Campaign,
         seeds: &Range<u64>,
@@ -204,7 +204,7 @@ impl Summary {
         }
     }
 
-    /// Adds the report of another chunk of the same shard.
+    /// Adds the report of more seeds of the same shard. The chunks ran one after the other, so their durations add up.
     pub fn append(&mut self, chunk: &Summary) -> Result<(), String> {
         self.wall_s += chunk.wall_s;
         self.add_results(chunk)?;

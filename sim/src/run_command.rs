@@ -1,4 +1,4 @@
-//! `sim --seed N` and `sim --seeds A..B`: a single cluster with a report, or a sweep.
+//! `sim --seed N` and `sim --seeds A..B`: runs one seed and reports on it, or runs a sweep of many seeds.
 
 use crate::{
     Cli, EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION,
@@ -170,7 +170,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     };
     progress.bar.finish_and_clear();
     // The share of time spent in checks is measured by running a few seeds again. These runs come after the last seed,
-    // so that they use none of the time limit.
+    // so that they do not count against the time limit.
     if is_complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);

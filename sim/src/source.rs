@@ -1,4 +1,5 @@
-//! The scenario that a command works on: a file, a seed, or a file whose own seed is overridden.
+//! The scenario that a command works on. It is read from a file, or generated from a seed. If both are given, the seed
+//! replaces the one in the file.
 
 use crate::{profile, read};
 use clap::Args;
@@ -11,7 +12,7 @@ use std::path::Path;
 /// The options that select a seed instead of a file.
 #[derive(Args)]
 pub struct SeedArgs {
-    /// Use the cluster of this seed instead of a file. With a file, use this seed instead of the file's own
+    /// Generate the scenario from this seed. If a file is given too, only replace the seed of that file
     #[arg(long, value_name = "N", value_parser = parse::seed)]
     pub seed: Option<u64>,
     /// The kind of cluster that the seed stands for: swarm, beyond, calm, perf or overload [default: swarm]

@@ -111,8 +111,8 @@ fn a_study_prints_and_writes_its_figures() {
 #[test]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
-    // The run has enough commits to keep random variation below the permitted growth: in each interval (a tenth of the
-    // run), 30 requests lie above the 99th percentile.
+    // The 99th percentile must not vary at random by more than the permitted growth. That takes many commits: with
+    // 30000, each interval (a tenth of the run) has 30 requests above that percentile.
     let short_run = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
     let text = check(folder.path(), &short_run, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {
@@ -152,7 +152,7 @@ fn situations_that_no_report_has_reached_are_listed() {
 }
 
 #[test]
-fn times_of_failovers_are_compared_with_figures() {
+fn failover_times_are_compared_with_the_recorded_baseline() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let json = sim(folder, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
@@ -331,7 +331,7 @@ fn a_failing_scenario_is_shrunk() {
 }
 
 #[test]
-fn a_run_is_drawn_whether_or_not_it_fails() {
+fn a_diagram_is_made_of_passing_and_failing_runs() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let write = |name: &str, lines: &str| {
@@ -361,7 +361,7 @@ fn time_limit_exits_with_3() {
 }
 
 #[test]
-fn list_names_oracles_faults_and_counters_and_show_prints_a_scenario() {
+fn list_command_prints_known_names_and_show_command_prints_a_scenario() {
     let folder = tempfile::tempdir().unwrap();
     let text = check(folder.path(), &["list"], 0, "linearizability");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");

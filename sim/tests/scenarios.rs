@@ -1,9 +1,9 @@
-//! Replays every committed scenario. Each scenario must tell its story in a comment, and its run must meet its `expect`
-//! line. Every line of its plan must have an effect.
+//! Replays every committed scenario. A comment in each scenario must describe what happens, and the run must meet the
+//! `expect` line. Every line of its plan must have an effect.
 //!
 //! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which
 //! node leads first. If a line has lost its effect because a different node now leads, look for a seed with which the
-//! run matches the story again. If there is none, find out why.
+//! run matches the description again. If there is none, find out why.
 
 use iosdb_sim::{
     Scenario, Trail,

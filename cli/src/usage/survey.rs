@@ -36,7 +36,7 @@ impl Surveyor {
     pub fn ask<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
         let mut errors = Vec::new();
         while errors.len() < self.endpoints.len() {
-            let why = match self.ask_first(topic) {
+            let why = match self.log_in_and_ask(topic) {
                 Ok(ClientResponse::Survey { payload, .. }) => {
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
                 }
@@ -57,7 +57,7 @@ impl Surveyor {
         Err(no_member(errors.join("; ")))
     }
 
-    fn ask_first(&mut self, topic: Topic) -> io::Result<ClientResponse> {
+    fn log_in_and_ask(&mut self, topic: Topic) -> io::Result<ClientResponse> {
         let connection = self.connection.take().map_or_else(|| self.connect(), Ok)?;
         let connection = self.connection.insert(connection);
         connection.set_timeout(self.timeout);

@@ -201,7 +201,7 @@ impl NodeCluster {
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
-        // `run` ends the leader's turns with `Input::Wake`. Without a disk, followers have no end-of-turn work.
+        // `run` ends the leader's turns with `Input::Wake`. Followers need none, because they have no disk to sync.
         cluster.defers_end_of_turn = true;
         Self { cluster, session }
     }

@@ -189,7 +189,7 @@ impl Client {
         turn.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(turn, endpoint);
         if self.cluster.has_unasked_endpoints() {
-            // The endpoint has answered, so there is no reason to wait before the next endpoint is asked.
+            // The endpoint has answered, so the client need not back off before it asks the next endpoint.
             self.links.connect_not_before(turn.now);
         }
     }
@@ -242,9 +242,9 @@ impl Client {
         }
     }
 
-    /// Retries the oldest write at once if it is waiting after a refusal for overload, and no sequence number is left
-    /// for other writes. Without this, the client would send nothing until that wait ends. Only another write's success
-    /// ends the wait early, so these retries cannot become a storm.
+    /// Retries the oldest write at once if two conditions hold: the write is backing off after an overload refusal, and
+    /// the session has no room for other writes. Without this, the client would send nothing until the backoff ends.
+    /// Only another write's success ends the backoff early, so these retries cannot become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
@@ -370,7 +370,7 @@ impl Client {
 
     fn retry_refused_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {
         let operation = self.operations.get_mut(tag);
-        if !refusal.was_never_proposed() {
+        if !refusal.rules_out_execution() {
             operation.lose_attempt();
         }
         let (doublings, leader) = match refusal {
@@ -405,8 +405,8 @@ impl Client {
     }
 
     /// Delays an operation that an overloaded node has refused. The delay is `retry_after`, plus a jitter of up to
-    /// `retry_after`, plus `backoff`. Ends the operation instead if the operation's deadline is at most twice that
-    /// delay away.
+    /// `retry_after`, plus `backoff`. If the time until the operation's deadline is at most twice that delay, the
+    /// operation ends instead.
     fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
@@ -548,7 +548,7 @@ impl Client {
         self.switch_endpoint(turn, endpoint, None);
     }
 
-    /// Closes connections on which requests were sent, but no answer has arrived within the timeout.
+    /// Closes each connection that has carried requests but has delivered no answer within the timeout.
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.find_silent(turn.now) {
             turn.note(ClientNote::TimedOut { endpoint });

@@ -2,26 +2,26 @@
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
 //! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is
-//! sent until the member confirms that it belongs to the client's cluster. Once a cluster is chosen, the client stays
-//! with it for its whole lifetime.
+//! sent until the member confirms that it belongs to the client's cluster. Once a cluster is chosen, the client never
+//! switches to another.
 //!
 //! # The rules
 //! A cluster *accounts for* a given endpoint if the cluster answers there, or lists exactly this address for one of its
 //! members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an
 //! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
 //! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
-//! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if the members that
-//!    answer are at least two, and enough to commit a write. This rule helps a client whose given addresses differ from
-//!    those that the cluster lists: that client need not wait for a member that hangs.
+//! 2. Otherwise, a cluster is chosen if it answers at more than half of the given endpoints, and a *quorum* of it
+//!    answers. Here, a quorum means enough members to commit a write, and at least two. This rule helps a client whose
+//!    given addresses differ from those that the cluster lists: that client need not wait for a member that hangs.
 //! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
 //!    A cluster is then *plausible* if the endpoints that it does not account for could all be members that are down:
-//!    those endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if the
-//!    members that answer are at least two, and enough to commit a write. The plausible cluster that accounts for the
-//!    most endpoints is chosen. In a tie, no cluster is chosen.
+//!    those endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if a
+//!    quorum of it answers. The plausible cluster that accounts for the most endpoints is chosen. In a tie, no cluster
+//!    is chosen.
 //!
 //! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
-//! because that cluster tolerates no failure. A cluster is chosen if a quorum of it answers, whatever addresses its
-//! members have.
+//! because that cluster tolerates no failure. If only one cluster answers, and a quorum of it does, then it is chosen
+//! whatever addresses it lists for its members.
 
 use crate::{
     ids::{ClusterId, NodeId},
@@ -68,7 +68,7 @@ enum Response {
     Member {
         node: NodeId,
         cluster: ClusterInfo,
-        /// The positions in `given` of the endpoints whose addresses this member's cluster lists for its members.
+        /// The given endpoints that appear in this cluster's list of member addresses, as positions in `given`.
         listed_positions: BTreeSet<usize>,
     },
 }

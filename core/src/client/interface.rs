@@ -114,8 +114,8 @@ pub enum ClientOutput {
     Disconnect { endpoint: EndpointId },
     /// Send a request on the current connection, at most once.
     Send { endpoint: EndpointId, request: ClientRequest },
-    /// Use this address for the endpoint from now on. A new endpoint has the next unused id. A known endpoint gets a
-    /// new address because its member has moved. The address comes from a node, and might not lead to a member. It is
+    /// Use this address for the endpoint from now on. The endpoint is either new, with the next unused id, or a known
+    /// one whose member has moved. The address comes from a node, and might not lead to a member. It is
     /// short and printable: see [`crate::message::is_address`].
     Learned { endpoint: EndpointId, address: String },
     /// An operation has ended.
@@ -258,8 +258,8 @@ pub enum ClientNote {
     Suggested { endpoint: EndpointId },
     /// A session is open.
     Registered { session: SessionId },
-    /// The client has stopped using a session. The session has expired, or no request in it has been answered for so
-    /// long that it might expire during a write.
+    /// The client has stopped using a session. Either the session has expired, or its last answer is so old that the
+    /// session might expire during a write.
     GaveUpSession {
         session: SessionId,
         /// Whether a node reported that the session has expired.
@@ -285,8 +285,9 @@ pub enum IgnoredAnswer {
 /// The options of a client. [`ClientOptions::check`] validates them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientOptions {
-    /// How long an attempt, or connecting, may take before the client tries another endpoint, unless the node reports
-    /// progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this value.
+    /// How long the client waits for a connection or an answer before it tries another endpoint. It waits longer if the
+    /// node reports progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this
+    /// value.
     pub try_timeout: Span,
     /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
     /// being elected.
@@ -334,7 +335,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// The cluster accepts at most this many requests of a session beyond the last one whose reply the client has
+/// The cluster's limit for the requests of one session, counted from the last request whose reply the client has
 /// acknowledged.
 pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 

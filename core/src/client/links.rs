@@ -21,9 +21,9 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
-/// The client visits the endpoints in a cycle, the *ring*. The client eventually finds the leader, even if nodes report
-/// a wrong leader. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the
-/// client continues in the ring. So between two visits to one endpoint of the ring, the client visits all others.
+/// The client visits the endpoints in a cycle, the *ring*. A redirect does not change the position in the ring,
+/// and after [`REDIRECTS_MAX`] redirects the client continues in the ring. So each lap visits every endpoint of the
+/// ring, and the client eventually finds the leader, even if nodes report a wrong leader.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
@@ -31,7 +31,7 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 ///   replaces the member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
 /// - the ring skips a learned endpoint while a reachable given endpoint is known to lead to the same member;
-/// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to
+/// - a member that is missing from the latest report has probably been removed. Once a connection attempt to
 ///   that member has failed, the ring rarely visits its endpoint, and a new member may reuse the endpoint's entry.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
@@ -74,8 +74,8 @@ struct Link {
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the client sent its first request since the last answer arrived. This time is kept even if no operation
-    /// still waits, so that a dead endpoint is detected even when all deadlines are shorter than the timeout.
+    /// When the client sent its first request since the last answer arrived. This time is kept after the operation
+    /// ends. Otherwise, operations with deadlines shorter than `timeout` would never reveal a dead endpoint.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
@@ -194,8 +194,8 @@ impl Links {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// An endpoint whose connection leads to a member other than the leader, although the leader may have taken over
-    /// the endpoint's address. The connection must be reopened. Clears the endpoint's `is_misleading`.
+    /// Finds an endpoint that has the leader's reported address but is connected to another member, and clears its
+    /// `is_misleading`. The caller must reopen the connection, because the leader may have taken over that address.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
         let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
         self.links.iter_mut().position(is_misleading).map(EndpointId)
@@ -351,8 +351,8 @@ impl Links {
         }
     }
 
-    /// Moves to the endpoint of `leader`, if that endpoint is known and not the current one, and the limit on redirects
-    /// is not reached. Returns whether the current endpoint changed.
+    /// Moves to the endpoint of `leader`, and returns whether the current endpoint changed. The client stays where it
+    /// is if it knows no reachable endpoint of `leader`, or has reached the limit on redirects.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
         if self.links.iter().all(|link| link.node != Some(leader))
             && let Some(link) = self.links.iter_mut().find(|link| link.reported_node == Some(leader))
@@ -394,7 +394,7 @@ impl Links {
     }
 
     /// Whether the ring skips the endpoint in this lap. It skips only learned endpoints: those whose member seems to be
-    /// gone, or can be reached at a given endpoint.
+    /// gone, and those whose member is also reachable at an endpoint that the user gave.
     fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];
         let given_links = &self.links[..self.given_count];

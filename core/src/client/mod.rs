@@ -9,7 +9,7 @@
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
-//! by a refusal which proves that the request was never proposed ([`Refusal::was_never_proposed`]). It is *lost* by any
+//! by a refusal which proves that it will never be executed ([`Refusal::rules_out_execution`]). It is *lost* by any
 //! other failure: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
 //! attempt may still be executed at any later time. So once an operation has lost an attempt, only a successful answer
 //! can make its outcome known. The table shows the outcome of a write, by the event and by the state of its attempts.
@@ -40,9 +40,9 @@
 //! plus jitter, and retries within a [budget](retry_budget). If too little time would be left after the delay, the
 //! operation ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases
 //! its sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write
-//! waits. A write with a lost attempt keeps its number. If that number holds the mark back until no number is left for
-//! other writes, the write is retried as soon as another write succeeds. Lease refreshes are *urgent*: they have
-//! priority over other writes, and have [reserved sequence numbers](sending).
+//! waits. A write with a lost attempt keeps its number, and the mark cannot pass that number. So the other writes may
+//! run out of numbers. In that case the waiting write is retried as soon as another write succeeds. Lease refreshes are
+//! *urgent*: they have priority over other writes, and have [reserved sequence numbers](sending).
 //!
 //! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. That mode needs a phase 1
 //! quorum, which might stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a
@@ -64,9 +64,9 @@
 //! - The mark also bounds the session table: a sequence number is used only within `in_flight_max` of the mark, so a
 //!   session never has more than `in_flight_max` replies.
 //! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
-//!   old number is never sent again. A session without any answer for three quarters of its lifetime is abandoned, so
-//!   that it cannot expire during a new write. If a registration counts as lost but did create a session, that session
-//!   expires unused.
+//!   old number is never sent again. The client abandons a session that has had no answer for three quarters of its
+//!   lifetime, so that the session cannot expire during a new write. If a registration counts as lost but did create a
+//!   session, that session expires unused.
 //!
 //! # What the client deliberately does not do
 //! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
@@ -114,7 +114,7 @@ use watches::Watches;
 /// One client of a cluster.
 ///
 /// - At most one session request (register, keep alive, close) is in progress.
-/// - An operation has a sequence number exactly while the open session lists it as in flight.
+/// - An operation has a sequence number if and only if the open session lists the operation as in flight.
 /// - An open attempt is on a connection that is up.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -125,8 +125,8 @@ pub struct Client {
     watches: Watches,
     session: Option<Session>,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, whose own count of
-    /// attempts does not include the earlier losses.
+    /// Number of consecutive session requests whose attempt was lost. It is counted here because each retry is a new
+    /// request, whose own count of attempts starts again.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether a lease refresh was ever submitted. From then on some sequence numbers are reserved for refreshes.
@@ -321,8 +321,8 @@ impl Client {
         }
     }
 
-    /// Completes an operation, and finishes its sequence number if it has one. The module documentation explains why
-    /// that is safe.
+    /// Completes an operation, and marks its sequence number, if any, as finished. The module documentation explains
+    /// why that is safe.
     fn complete(&mut self, turn: &mut Turn, tag: Tag, outcome: Outcome) {
         let (operation, sequence) = match self.operations.get_mut(tag).kind {
             OperationKind::Read { operation, .. } => (operation, None),

@@ -1,4 +1,4 @@
-//! The client's outstanding operations: which are ready to be sent, and when the others are due.
+//! The client's outstanding operations: which of them are ready to be sent, and when the timer of each one expires.
 
 use super::{EndpointId, OperationId, sorted::SortedSet};
 use crate::{
@@ -18,14 +18,14 @@ pub(super) struct Tag(pub u64);
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub kind: OperationKind,
-    /// When the first attempt was sent. An answer proves that the cluster received the request after this time, but not
-    /// exactly when.
+    /// When the first attempt was sent. An answer proves only that the cluster received the request at some point
+    /// after this time.
     pub first_sent_at: Option<Time>,
     /// Number of attempts sent.
     pub attempts: u32,
     /// Number of attempts refused because the node did not lead.
     pub not_leader_refusals: u32,
-    /// Whether the last refusal was a redirect to the leader that the client followed without a backoff.
+    /// Whether the last refusal redirected the client to the leader, and the client went there without a backoff.
     pub was_redirected: bool,
     /// The last refusal.
     pub refusal: Option<Refusal>,
@@ -46,9 +46,9 @@ pub(super) enum OperationKind {
         operation: OperationId,
         caller: Caller,
         payload: Bytes,
-        /// Assigned with the first attempt. It belongs to the current session.
+        /// The write's sequence number in the current session. It is assigned for the first attempt.
         sequence: Option<Sequence>,
-        /// Whether the outcome of an attempt is unknown. From then on the write ends as done or unknown.
+        /// Whether the outcome of some attempt is unknown. If so, the write can only end as `Done` or `Unknown`.
         has_lost_attempt: bool,
         /// Whether the write only refreshes leases. It then has priority over other writes of this client.
         is_urgent: bool,
@@ -69,9 +69,9 @@ pub(super) enum SessionRequest {
 pub(super) enum Phase {
     /// A write that waits for a sequence number: there is no session yet, or too many writes are in flight.
     Queued,
-    /// The operation is sent as soon as the current endpoint is connected.
+    /// The operation will be sent as soon as the current endpoint is connected.
     Ready,
-    /// The operation is sent again, but not before this time.
+    /// The operation will be sent again, but not before this time.
     Waiting(Time),
     /// Sent and not answered yet.
     Open(Attempt),
@@ -141,18 +141,18 @@ impl Operation {
         matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether the open attempt is on this connection, so that an answer there belongs to it.
+    /// Whether an attempt is open on this connection. Only then does an answer from there belong to the open attempt.
     pub fn is_open_on(&self, endpoint: EndpointId, connection: Tag) -> bool {
         matches!(self.phase, Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection))
     }
 
-    /// Whether an attempt of this write may have been proposed, or still may be.
+    /// Whether an attempt of this write may have been proposed already, or may be proposed later.
     pub fn may_have_executed(&self) -> bool {
         self.has_lost_attempt() || self.is_write() && self.is_open()
     }
 
-    /// The operation's keys in the lists of `Operations`: its phase, its next timer, and whether it is ordinary (not
-    /// urgent). The timer is the deadline or the end of the phase, whichever is earlier.
+    /// The values that determine the operation's place in the lists of `Operations`: its phase, its next timer, and
+    /// whether it is ordinary (not urgent). The timer is the deadline or the end of the phase, whichever is earlier.
     fn list_keys(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
@@ -196,7 +196,7 @@ const FREE_SLOTS_MAX: usize = 64;
 /// - `timers` contains each operation once, at its deadline or the end of its phase, whichever is earlier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operations {
-    /// `None` for a completed operation. Removing each entry at once would move all later entries.
+    /// `None` for a completed operation. Its slot stays for now, because removing it would move all later entries.
     table: VecDeque<(Tag, Option<Operation>)>,
     outstanding: usize,
     ready: SortedSet<Tag>,

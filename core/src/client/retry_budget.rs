@@ -1,8 +1,8 @@
 //! The client's budget for retries of writes that were refused for overload: a token bucket.
 //!
-//! Each success earns one retry, and so does each interval of time. So retries add at most as much load as the
-//! successful requests, and a cluster that serves nothing gets only a few retries. The budget only delays retries: a
-//! write waits for a token as long as its deadline allows.
+//! A retry costs one token. The bucket gains a token with each success, and also at a fixed interval. So retries add
+//! hardly more load than the successful requests do, and a cluster that serves nothing gets only a few retries.
+//! The budget only delays retries: a write waits for a token as long as its deadline allows.
 
 use crate::time::{Span, Time};
 
@@ -13,7 +13,7 @@ const TOKENS_MAX: u64 = 16;
 pub(super) struct RetryBudget {
     /// Number of tokens missing from a full bucket.
     missing_tokens: u64,
-    /// The tokens earned by intervals up to this time have been added.
+    /// The end of the last interval for which the bucket has gained a token.
     refilled_at: Time,
 }
 

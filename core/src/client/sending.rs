@@ -47,8 +47,8 @@ impl Client {
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // Keep waiting for a registration that was sent. Even if no write needs the session now, the next write
-            // will.
+            // Keep waiting for a registration that was sent. Even if no write needs the session now, a later write
+            // will need it.
             let is_registering =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
             let needs_session =
@@ -65,8 +65,8 @@ impl Client {
         }
     }
 
-    /// When to send a keep-alive. `None` while writes keep the session alive. A write that is delayed by overload might
-    /// not keep the session alive, so a throttled session gets keep-alives too.
+    /// When to send a keep-alive. `None` while writes are pending, because writes also renew the session. A throttled
+    /// session is an exception: overload may delay its writes for too long, so it still gets keep-alives.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
@@ -112,8 +112,8 @@ impl Client {
         let mut last_visited = Tag(0);
         while let Some(tag) = self.operations.ready_after(last_visited) {
             last_visited = tag;
-            // A write without a lost attempt is not sent in a session that may have expired: the answer `Expired` would
-            // make its outcome unknown.
+            // If the session may have expired, hold back a write that is known not to have been executed. If it were
+            // sent, the answer `Expired` would make its outcome unknown.
             let operation = self.operations.get_mut(tag);
             if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
                 self.send(turn, tag, attempt);

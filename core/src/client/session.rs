@@ -19,7 +19,7 @@ pub(super) struct Session {
     ttl: Span,
     /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
-    /// Whether, since the session was last idle, an overloaded node has refused or queued a write.
+    /// Whether an overloaded node has refused or queued a write since the session was last idle.
     is_throttled: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
@@ -93,7 +93,7 @@ impl Session {
     pub fn record_activity(&mut self, sent_at: Time) {
         self.last_active = self.last_active.max(sent_at);
         // The session stays throttled until it is idle: the answer to a delayed write only proves activity at the time
-        // of sending, and the next write may be delayed just as long.
+        // when the write was sent, and the next write may be delayed just as long.
         self.is_throttled &= !self.is_idle();
     }
 
@@ -105,7 +105,7 @@ impl Session {
         self.is_throttled
     }
 
-    /// When `percent` of the lifetime has passed since the last activity.
+    /// The time at which `percent` percent of the TTL will have passed since the last activity.
     pub fn keep_alive_at(&self, percent: u8) -> Time {
         self.last_active + Span(self.ttl.0 / 100 * u64::from(percent))
     }

@@ -4,8 +4,9 @@ use alloc::collections::VecDeque;
 
 /// Distinct values in ascending order.
 ///
-/// Tags ascend, attempts time out in the order in which they were sent, and most are answered in that order. So nearly
-/// every change is at one of the ends and costs almost nothing. Any other change moves at most half of the values.
+/// The client issues tags in ascending order. Its attempts time out in the order in which they were sent, and most
+/// attempts are answered in that order too. So nearly every change is at one end of the deque and costs almost nothing.
+/// Any other change moves at most half of the values.
 #[derive(Clone, Debug)]
 pub(super) struct SortedSet<T>(VecDeque<T>);
 

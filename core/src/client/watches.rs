@@ -47,9 +47,9 @@ struct Watch {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WatchPhase {
-    /// The watch is opened as soon as the current endpoint is connected.
+    /// The watch will be opened as soon as the current endpoint is connected.
     Ready,
-    /// The watch is opened again, but not before this time.
+    /// The watch was refused. It will be opened again, but not before this time.
     Waiting(Time),
     Open(Tag),
 }
@@ -60,7 +60,7 @@ struct OpenWatch {
     endpoint: EndpointId,
     /// Identifies the connection.
     connection: Tag,
-    /// `None` once the client has sent `Unwatch` for it.
+    /// `None` once the client has sent `Unwatch` to the member.
     watch: Option<WatchId>,
 }
 
@@ -235,7 +235,7 @@ impl Client {
         }
     }
 
-    /// Handles an `Events` answer, which covers the revisions from `from` up to, but not including, `next`.
+    /// Handles an `Events` answer, which covers the revisions `from..next`.
     pub(super) fn events(
         &mut self,
         turn: &mut Turn,
@@ -269,7 +269,8 @@ impl Client {
         turn.out.push(ClientOutput::Events { watch: id, next, payload });
     }
 
-    /// Buffers a fragment of a large revision. The application cannot consume it yet, so its credit returns at once.
+    /// Buffers a fragment of a large revision. The application cannot consume the fragment yet, so the client returns
+    /// its credit to the member at once.
     fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, fragment: &[u8]) {
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         let length = watch.partial_revision.len() + fragment.len();

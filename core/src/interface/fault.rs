@@ -17,8 +17,7 @@ pub enum Fault {
     Refused { by: NodeId, why: LinkRefusal },
     /// Two different batches are committed at one index.
     Divergence { index: Index },
-    /// The state of this node differs from that of a majority, or so many members differ that no majority can agree
-    /// with this node any more.
+    /// So many members have a different state from this node that no majority can agree with this node.
     State {
         /// The states differ after applying this index.
         index: Index,

@@ -53,14 +53,14 @@ pub enum Input {
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
     /// The disk refuses all writes, or accepts them again. Pending operations complete only once the disk accepts
-    /// writes, which may never happen. A driver reports this as soon as it notices a problem, such as a deleted data
-    /// directory, because the node itself would notice only with its next write.
+    /// writes, which may never happen. A driver sends this input as soon as it notices a problem, such as a deleted
+    /// data directory, because the node itself would notice only with its next write.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
-    /// Bulk data is moving on the link to a peer, and more is in flight. The [`Outbox`](crate::wire::Outbox) tells
-    /// the driver when to report this.
+    /// A bulk transfer on the link to a peer is making progress, and has not finished yet. The
+    /// [`Outbox`](crate::wire::Outbox) tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends this input before the other inputs of each loop
     /// iteration, and it causes no output. A leader stamps its batches with this time, and a restored cluster derives

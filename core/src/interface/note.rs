@@ -45,7 +45,7 @@ pub enum Note {
         /// The view that the node will lead if it wins the election.
         view: View,
     },
-    /// The node's promise of its own view is durable, and phase 1 starts.
+    /// The node has durably promised its own view, and phase 1 starts.
     Candidate { view: View },
     /// A phase 1 quorum has promised, and the new leader proposes the recovered range again.
     Leading {
@@ -98,7 +98,7 @@ pub enum Note {
     Repeated { session: SessionId, sequence: Sequence },
     /// A session expired.
     Expired { session: SessionId },
-    /// A read waits for a heartbeat round that starts after this event.
+    /// Queued reads now wait for a heartbeat round that starts after this event.
     ReadQueued {
         /// The index that must be applied first.
         index: Index,
@@ -214,9 +214,9 @@ pub enum Note {
     },
     /// The disk has no space for this file. The node continues without the file and retries later.
     DiskFull { file: FileId },
-    /// A batch was executed, or reads were confirmed, and the first request had waited for
-    /// [`crate::options::Options::slow_request`] or longer. The spans `queue`, `sync` and `consensus` are consecutive,
-    /// and the last one ends now.
+    /// A batch or a group of reads was slow: its first request waited for [`crate::options::Options::slow_request`] or
+    /// longer. The spans `queue`, `sync` and `consensus` are consecutive. The last one ends now, when the batch is
+    /// executed or the reads are confirmed.
     Slow {
         /// The index of the batch, or the index that the reads must see.
         index: Index,
@@ -243,7 +243,7 @@ pub enum Note {
     },
     /// Work was split, deferred or refused because of this limit.
     LimitReached(Limit),
-    /// An evicted batch cannot be read from the disk. A snapshot will replace it.
+    /// A batch that was evicted from memory cannot be read from the disk. A snapshot will replace it.
     BatchUnreadable { index: Index },
     /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
@@ -299,8 +299,8 @@ pub enum StepDown {
     Renewed,
     /// No phase 1 quorum answered within an election timeout.
     TimedOut,
-    /// Another leader has committed a batch that this leader did not propose. For a candidate: a promise shows that the
-    /// candidate's log is too far behind.
+    /// For a leader: another leader has committed a batch that this one did not propose. For a candidate: a peer's
+    /// promise shows that the candidate's log is too far behind.
     Overtaken,
     /// The node shuts down.
     Stopping,
@@ -315,7 +315,7 @@ pub enum Learned {
     Counted,
     /// The replica received a `Chosen` message whose view is not above the view of the replica's own acceptance.
     Chosen,
-    /// The replica accepted the batch in some view, and a commit index sent in that view has reached the batch's index.
+    /// The replica accepted the batch in some view, and a commit index from that same view covers the batch's index.
     CommitIndex,
     /// The replica fetched the committed entry from a peer.
     Fetched,

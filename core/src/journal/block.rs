@@ -11,7 +11,7 @@ use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Size of a block in bytes: the largest write that disks may perform atomically.
+/// Size of a block in bytes: the largest write that a disk might perform atomically.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
 /// Size in bytes of the fields before the encoded value: magic, crc, version and length.

@@ -1,4 +1,4 @@
-//! Formats the disk of an initial member of a cluster that is restored from a backup.
+//! Formats the disk of an initial member when a cluster is restored from a backup.
 //!
 //! Each member of such a cluster starts with the same snapshot. If one member had a different backup, or none, the logs
 //! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the

@@ -35,7 +35,7 @@ pub enum JournalError {
         /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
-    /// This disk is an old copy. The cluster has refused it, after meeting a later incarnation of the same member.
+    /// This disk is an old copy. The cluster has refused it, because it has seen a later incarnation of this member.
     Retired,
     /// The disk is sealed, so its member never votes again.
     Sealed,

@@ -61,8 +61,8 @@ pub struct Extent {
     pub fact: Fact,
 }
 
-/// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity lists
-/// that segment or a later one; [`DurabilityTracker`] keeps track of that.
+/// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity file
+/// names that segment, or a later one, as the newest. [`DurabilityTracker`] applies this rule; this function does not.
 pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
     extents(file, writes).into_iter().map(|extent| extent.fact).collect()
 }

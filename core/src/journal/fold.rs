@@ -10,7 +10,7 @@
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
 //!   could have written was committed, and covered by a commit index record. `Whole` does not repair a loss among the
-//!   records of the incarnation that wrote `Whole`. Nor does `Whole` repair older records that are corrupted after the
+//!   records of the incarnation that wrote `Whole`. Nor does it cover older records that are corrupted after the
 //!   repair, although these look like repaired losses. Such corruption is detected when an index at or below the commit
 //!   index has no committed batch. In that case, no loss counts as repaired.
 //! * The committed prefix is offered to [`Replay::spill`] as it grows. That is safe because no later record replaces a
@@ -64,7 +64,7 @@ struct IndexState {
     accepted: Option<(View, Batch)>,
     committed: bool,
     unknown: Option<Unknown>,
-    /// Other batches accepted earlier at this index. An unknown record may turn out to be one of them.
+    /// Other batches accepted earlier at this index. The lost payload of an unknown record may be one of them.
     earlier_batches: Vec<Batch>,
 }
 
@@ -136,7 +136,7 @@ impl<'r> Fold<'r> {
         while self.spill_next().is_some() {}
     }
 
-    /// Evicts the oldest batch in memory, if it is committed and the state no longer needs it.
+    /// Evicts the oldest batch in memory, if it is committed and [`Replay::spill`] agrees.
     fn spill_next(&mut self) -> Option<()> {
         let index = self.last_evicted().next();
         let (view, batch) = self.entries.get(&index).filter(|entry| entry.committed)?.accepted.clone()?;

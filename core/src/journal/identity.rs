@@ -3,9 +3,9 @@
 //! The file has six slots of 4096 bytes. An update writes slots 0 to 2 and syncs, then slots 3 to 5 and syncs; only
 //! then does the node act on the update. Whenever a crash occurs, the three slots that were not being written are
 //! equal, so two equal slots remain even if one of them is corrupt. After a complete update, the file survives the
-//! corruption of any four slots (H11). Opening picks the highest counter on which two equal slots agree. The next
-//! update uses a counter above that of *every* readable slot, so that a single leftover slot of an interrupted update
-//! can never match a slot of a later update.
+//! corruption of any four slots (H11). Opening picks the state with the highest counter among those that occur in two
+//! slots. The next update uses a counter above that of *every* readable slot, so that a single leftover slot of an
+//! interrupted update can never match a slot of a later update.
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next incarnation starts its own update by overwriting the first half, and then the power
@@ -13,10 +13,10 @@
 //! incarnation that wrote that state would have acted only once both halves were durable. The incarnation that read
 //! that state acts only once its own first update is durable.
 //!
-//! A power loss may also bring back a *newer* state than the one that the opening picked. That can happen if the page
-//! cache shows only one readable slot of the newer state, while the disk holds two. The newer state may list the
-//! segment that the opening is about to replace. So an opening that sees a single newer slot first *rolls back* the
-//! interrupted update: the opening writes the state that it picked to all slots.
+//! A power loss may also bring back a *newer* state than the one that the node picked when opening. That can happen if
+//! the page cache shows only one readable slot of the newer state, while the disk holds two. The newer state may list
+//! the segment that the node is about to replace. So a node that finds a single newer slot first *rolls back* the
+//! interrupted update: the node writes the state that it picked to all slots.
 
 use super::{
     Identity, JournalError, SnapshotSeal,
@@ -80,7 +80,7 @@ pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>, level: 
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 
-/// Opens the identity file. Fails unless it belongs to this node and configuration, and the disk is not retired.
+/// Opens the identity file. Fails if it belongs to another node or configuration, or if the disk is retired.
 pub(super) fn open(
     node: NodeId,
     genesis: u64,
@@ -209,8 +209,8 @@ fn newest_pair(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
 pub(super) struct IdentityFile {
     /// The state in memory, including changes that are not durable yet. Its counter is that of the last update started.
     pub(super) stored: StoredIdentity,
-    /// The state that the rollback will write: the state that the opening picked. Set only if a single slot is newer
-    /// than that state, and the rollback has not started yet.
+    /// The state that the rollback will write: the state that was picked when the file was opened. `None` if no slot is
+    /// newer than that state, or if the rollback has already started.
     rollback: Option<Box<StoredIdentity>>,
     /// The highest counter on the disk.
     counter: u64,

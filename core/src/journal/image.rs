@@ -26,8 +26,8 @@ struct Piece {
     unreadable_ranges: Vec<(u64, u64)>,
 }
 
-/// The first multiple of eight at which `bytes` contains `magic`. Zeros are skipped quickly, because a new file is
-/// mostly zeros.
+/// The first offset of `magic` in `bytes`, among the offsets that are multiples of eight. Zeros are skipped quickly,
+/// because a new file is mostly zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
     let find_in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|eight| eight[..4] == magic);

@@ -50,7 +50,7 @@ pub struct EvictedBatch {
     pub location: Location,
 }
 
-/// The newest durable record of each index whose batch is still in memory.
+/// For each index whose batch is still in memory, the location of the batch in the index's newest durable record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Locations(BTreeMap<Index, Location>);
 
@@ -115,7 +115,8 @@ impl Journal {
         self.locations.take(index, digest)
     }
 
-    /// Starts one read of the first batch, and of any following batches within `bytes` bytes in the same segment.
+    /// Starts one disk read. It covers the first batch, and the following batches as long as they are in the same
+    /// segment and begin less than `bytes` bytes after the start of the read.
     /// Returns `None` if a snapshot has replaced that segment.
     pub fn read_batches(
         &mut self,

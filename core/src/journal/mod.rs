@@ -14,9 +14,9 @@
 //! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
-//! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If no round
-//! starts within `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. There is one
-//! round at a time, and no round spans two segments. So at any moment
+//! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If the
+//! journal is idle for `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. There is
+//! one round at a time, and no round spans two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
 //! * every record of every seal but the last is durable *and sealed*.
@@ -36,10 +36,10 @@
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
 //! node died, and was never acknowledged. A corrupt record was durable, and may have been acknowledged. Dropping a
 //! corrupt record can lose acknowledged data; keeping a torn one as "something unknown was here" can block the cluster.
-//! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any evidence of a write that happens
-//! only after the record is durable. A corrupt record is reported as *unknown* if its header or slot still has index,
-//! view and digest. Otherwise it is reported as a *loss*, which makes every index without a newer record uncertain
-//! ([`fold`]).
+//! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any later write that proves that the
+//! record was durable. A corrupt record is reported as *unknown* if its index, view and digest can still be read from
+//! its header or slot. Otherwise it is reported as a *loss*. After a loss, an index is certain only if it has a record
+//! that is newer than the loss ([`fold`]).
 //!
 //! # Opening
 //! Opening only reads. Then, before the first message is sent:
@@ -63,12 +63,12 @@
 //!
 //! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
-//! read again. Likewise, a corrupt record must not look torn later, when the evidence of its durability is corrupt too.
-//! This cannot happen either: every record before the cut counts as durable. So does every copy, because the identity
-//! listed the fresh segment only after the copies were synced. Records that lie after the cut and were judged unknown
-//! or lost were copied with that verdict. So the verdicts of an incarnation that has sent messages are final. If an
-//! incarnation died before the identity listed its fresh segment, it has sent no message, so the next incarnation may
-//! judge differently.
+//! read again. Likewise, a corrupt record must not look torn later, even if the evidence of its durability is damaged
+//! meanwhile. This cannot happen either: every record before the cut counts as durable. Every copy counts as durable
+//! too, because the identity listed the fresh segment only after the copies were synced. Records that lie after the cut
+//! and were judged unknown or lost were copied with that verdict. So the verdicts of an incarnation that has sent
+//! messages are final. If an incarnation died before the identity listed its fresh segment, it has sent no message, so
+//! the next incarnation may judge differently.
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
@@ -156,7 +156,8 @@ use writer::{Creation, Round, Segment, WriterStage};
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB per second.
+/// A disk that takes longer than this for each KiB counts as stalled, not as slow. This time equals a rate of 50 KiB
+/// per second.
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
@@ -559,7 +560,7 @@ impl Journal {
         Ticket { records: self.last_urgent, identity: self.identity.newest_change() }
     }
 
-    /// Whether everything before `ticket` is durable. Commit index records are not waited for, except for those of
+    /// Whether everything before `ticket` is durable. A commit index record need not be durable, unless it comes from
     /// [`Journal::append_commit_index`].
     pub fn covers(&self, ticket: Ticket) -> bool {
         let records = match self.options.seal {

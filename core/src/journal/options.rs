@@ -12,8 +12,8 @@ pub struct JournalOptions {
     pub segment_records: u32,
     /// When an acceptance may be acknowledged.
     pub seal: Seal,
-    /// How long id slots wait for another group commit before they are written alone. While group commits continue, the
-    /// slots wait four times as long, and are then written with the next group commit.
+    /// How long the journal must be idle before it writes pending id slots on their own. While group commits continue,
+    /// the slots wait four times as long, and are then written with the next group commit.
     pub seal_idle: Span,
     /// Whether anything is written to disk.
     pub persistence: Persistence,
@@ -32,8 +32,8 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// A record is durable once its data is synced. A corrupt record can be identified if it is older than 5 *
-    /// `seal_idle` plus the time of three syncs.
+    /// A record is durable once its data is synced. If it is corrupted later, it can be identified by its id slot.
+    /// Making that slot durable takes at most `5 * seal_idle` plus the time of three syncs.
     Lazy,
     /// A record is durable only once its id slot, a second copy of its header, is synced too. Even the newest record
     /// can then be identified if it is corrupt, at the price of a second sync.
@@ -41,8 +41,8 @@ pub enum Seal {
 }
 
 impl JournalOptions {
-    /// How long id slots wait while group commits continue. That is longer than on an idle journal, because a later
-    /// group commit also proves that the earlier ones were durable, and because writing at two offsets slows a disk
+    /// How long id slots wait while group commits continue. They wait longer than on an idle journal, for two reasons.
+    /// A later group commit already proves that the earlier ones were durable. And writing at two offsets slows a disk
     /// down.
     pub(crate) fn seal_delay_under_load(&self) -> Span {
         self.seal_idle.times(4)

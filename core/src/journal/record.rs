@@ -48,9 +48,9 @@ pub enum Record {
         batch: Batch,
     },
     /// Commits everything up to `index`, using the batches that precede this record. This record needs no sync
-    /// of its own. After a loss, this record covers only the indexes recorded since that loss. So a recovered entry
-    /// that is not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is known
-    /// to be committed.
+    /// of its own. If an earlier record was lost, this record covers only the indexes recorded after the lost one. So a
+    /// recovered entry that is not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`]
+    /// once it is known to be committed.
     CommitIndex {
         index: Index,
     },
@@ -133,8 +133,8 @@ pub(super) struct Header {
     pub(super) segment: u64,
     pub(super) offset: u64,
     pub(super) ordinal: u32,
-    /// The first and the last ordinal of the record's round: its group commit, not the round of a view. In a slot, they
-    /// are the first and the last ordinal of the slot's seal.
+    /// The first and the last ordinal of the record's group commit. Here, "round" means a group commit, not the round
+    /// of a view. In a slot, these fields are the first and the last ordinal of the slot's seal.
     pub(super) round_first: u32,
     pub(super) round_last: u32,
     /// Number of valid records in the previous segment.
@@ -267,8 +267,8 @@ impl Header {
         })
     }
 
-    /// The record as far as the header alone describes it. A record with a batch becomes an unknown record. The other
-    /// kinds have no payload, so they are complete.
+    /// Rebuilds the record from the header alone. A record that had a batch becomes [`StoredRecord::Unknown`]. The
+    /// other kinds have no payload, so they are complete.
     pub(super) fn without_payload(&self) -> StoredRecord {
         let unknown = |committed| StoredRecord::Unknown {
             index: self.index,

@@ -4,7 +4,7 @@
 //! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. Recovery tells
 //! them apart by looking for writes that happen only once a round (a group commit) is durable: the round's id slots, or
 //! a record of a later round. Each header stores the range of records in its round, and each slot stores the range of
-//! records in its seal. This makes the distinction exact (H8).
+//! records in its seal (the slots that are written together). This makes the distinction exact (H8).
 
 use super::{
     JournalError,
@@ -83,8 +83,8 @@ pub(super) struct Tail {
     pub(super) segments: Vec<(u64, Index)>,
 }
 
-/// Reads all segments from `oldest` to `newest`, in this order. Later segments are leftovers of a crash, and earlier
-/// ones have been replaced by a snapshot.
+/// Reads all segments from `oldest` to `newest`, in this order. Segments after `newest` are leftovers of a crash.
+/// Segments before `oldest` have been replaced by a snapshot.
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
@@ -376,7 +376,7 @@ impl<'a> SegmentReader<'a> {
         header.nonce == self.header.nonce && header.segment == self.header.segment
     }
 
-    /// The record, if its payload is readable and matches.
+    /// The record, if its payload is readable and matches its header.
     fn read_record(&mut self, header: &Header) -> Option<StoredRecord> {
         let mut payload = Vec::new();
         let readable = self.image.read(header.offset + HEADER_BYTES as u64, u64::from(header.length), &mut payload);

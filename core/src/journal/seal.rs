@@ -3,7 +3,7 @@
 //!
 //! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If the
 //! members on those disks could vote afterwards, the old cluster might keep running beside the new one. So the identity
-//! file is replaced by a sealed one, which every version of Ios refuses to open:
+//! file is replaced by a sealed one, which every version of Ios refuses to open. The sealed file has two parts:
 //!
 //! ```text
 //! the six slots of the identity, with the seal's magic number in each | a block with the time of the last write

@@ -81,9 +81,9 @@ pub(super) struct IncarnationStart {
     /// This segment replaces the previous segment's records from this ordinal on.
     pub(super) cut: u32,
     /// Number of records in the segment before the previous one. Each record of the previous segment states that number
-    /// too, so this field is needed only if none of them is readable.
+    /// too, so this field is needed only if none of those records is readable.
     pub(super) previous_records: Option<u32>,
-    /// Number of records that were copied here, with their slots, before the identity listed this segment.
+    /// Number of records that were copied here, with their slots, before this segment was added to the identity file.
     pub(super) copies: u32,
 }
 
@@ -111,7 +111,7 @@ impl SegmentHeader {
 }
 
 /// Capacity in records, and size in bytes, of a segment that must hold `records` records with a total of `bytes` bytes.
-/// Neither result is less than its setting in `options`.
+/// The results are at least `options.segment_records` and `options.segment_bytes`.
 pub(super) fn geometry(options: &JournalOptions, records: u32, bytes: u64) -> (u32, u64) {
     let capacity = records.max(options.segment_records);
     (capacity, options.segment_bytes.max(data_offset(capacity) + bytes))

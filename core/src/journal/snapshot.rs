@@ -1,4 +1,4 @@
-//! Snapshots on disk: written to a separate file in blocks, and valid only once the identity lists them.
+//! Snapshots on disk: written to a separate file in blocks, and valid only once the identity file lists them.
 //!
 //! ```text
 //! snap/<index>.snap   header    block 0          block 1          ...
@@ -9,7 +9,7 @@
 //! The *stream* is the content of the snapshot: the bytes that the caller writes, and gets back.
 //!
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. The identity is a safer place for this mark than the file's name or the file itself, because the
+//! all blocks. The identity is a safer place for the seal than the file's name or the file itself, because the
 //! identity has six copies and survives the corruption of four. So a damaged snapshot is never mistaken for an
 //! unfinished one. The same write that makes the snapshot valid also lists the oldest segment still needed. Before that
 //! write, the snapshot file is a leftover that the next opening removes; after that write, older segments are removed
@@ -24,9 +24,9 @@
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
-//! A damaged snapshot is replaced by a new one. If the state has not changed, the new one has the same file name, and
-//! the member has no snapshot until the new one is complete. Replacing a snapshot is therefore risky, so a single read
-//! error does not count as damage: the error may be transient.
+//! A damaged snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
+//! the member has no snapshot until the new one is complete. Because of this risk, a single read error, which may be
+//! transient, does not count as damage.
 
 use super::{Identity, Journal, Replay, block::BLOCK_BYTES};
 use crate::{
@@ -50,8 +50,8 @@ const FRAME_HEADER_BYTES: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
 /// The journal may always keep this many obsolete files for reuse as segments. Snapshots are not aligned with segments:
-/// for a while no file is freed, and then two are freed at once. If only one were kept, every second segment would need
-/// a new file.
+/// for a while no file is freed, and then two are freed at once. If only one file were kept, every second segment would
+/// need a new file.
 const SPARES_MIN: usize = 2;
 
 /// The checksum of a stream after one more block. `previous` is the checksum of the blocks before it, 0 at the start.
@@ -156,11 +156,12 @@ pub(super) struct Snapshots {
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
-    /// The segments whose files can be reused once they are obsolete, ascending. This incarnation filled all of them.
+    /// The segments whose files can be reused once they are obsolete, ascending. All of them were filled by this
+    /// incarnation.
     pub(super) reusable: VecDeque<u64>,
     /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
-    /// Whether the log has lost records that are not repaired yet.
+    /// Whether the log has lost records, and whether that loss is repaired.
     pub(super) loss: LossStatus,
 }
 
@@ -171,7 +172,7 @@ pub(super) enum LossStatus {
     #[default]
     None,
     Unrepaired,
-    /// The losses are repaired, and this is the record number of the `Whole` record.
+    /// The losses are repaired. The value is the number of the `Whole` record, which marks the end of the repair.
     Repaired(u64),
 }
 
@@ -337,7 +338,7 @@ impl Journal {
         }
     }
 
-    /// Abandons the snapshot being written. Its sealing must not have begun.
+    /// Abandons the snapshot being written. Panics if that snapshot is already being sealed.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         let Some(draft) = self.snapshots.draft.take_if(|draft| draft.seal_change.is_none()) else {
             assert!(self.snapshots.draft.is_none(), "a snapshot that is being sealed is not given up");
@@ -379,8 +380,8 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Reuse saves
-    /// zero-filling new files.
+    /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Unlike a new
+    /// file, a reused one need not be filled with zeros.
     fn spares_max(&self, seal: &SnapshotSeal) -> usize {
         SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize
     }

@@ -78,7 +78,7 @@ pub(super) struct Round {
     segment: u64,
     /// Number of appended records that become durable with this write.
     records: u64,
-    /// The journal's total of sealed records once this write completes. It includes those that were sealed earlier.
+    /// How many of the journal's records will be sealed when this write completes, including those sealed earlier.
     sealed_records: u64,
     bytes: usize,
     /// The headers of the records in this write, to be written as slots later.
@@ -247,8 +247,8 @@ impl Journal {
         self.clear_disk_full();
     }
 
-    /// Copies the recovered records with their slots, in one write. The segment is used only after this write and the
-    /// identity that points to it are durable.
+    /// Copies the recovered records with their slots, in one write. The segment is used only when this write is durable
+    /// and the durable identity points to the segment.
     fn write_copies(&mut self, now: Time, out: &mut Vec<Output>) {
         let copies = core::mem::take(&mut self.copies);
         if copies.is_empty() {
@@ -270,8 +270,8 @@ impl Journal {
         self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
-    /// Continues the switch to the next segment: seals the current one, and creates the next if there is none or it is
-    /// too small for the first staged record.
+    /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
+    /// segment is used if it has room for the first staged record.
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
         let next_segment_fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
@@ -340,8 +340,8 @@ impl Journal {
         self.deferred_since = None;
     }
 
-    /// Whether a round that starts now also writes the unwritten slots. A round that no ticket waits for always writes
-    /// them.
+    /// Whether a round that starts now also writes the unwritten slots. It always does if no ticket is waiting for
+    /// the round.
     fn wants_seal(&self, now: Time) -> bool {
         let has_no_waiter = self.last_urgent <= self.submitted;
         let is_seal_due = self.unsealed_since + self.options.seal_delay_under_load() <= now

@@ -43,8 +43,8 @@ pub struct ClientRequest {
     /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
     /// number instead. An inquiry is identified by the request that it asks about.
     pub tag: u64,
-    /// Who sent the request. On the wire, the caller has only the name of the client's program. The driver adds the
-    /// caller's other fields: see [`ClientRequest::set_caller`].
+    /// Who sent the request. On the wire, this value contains only the name of the client's program. The driver adds
+    /// the other fields: see [`ClientRequest::set_caller`].
     pub caller: Caller,
     pub body: Body,
 }
@@ -137,7 +137,7 @@ pub enum Admin {
     /// this request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
-        /// Make the change even if the failure of a new disk would then stop the cluster.
+        /// Make the change even if, afterwards, the failure of a new disk would stop the cluster.
         force: bool,
     },
     /// Asks for a snapshot whose index is at least `above`, for a backup. A node that has no such snapshot starts to
@@ -147,7 +147,7 @@ pub enum Admin {
     /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
     SnapshotBlock { seal: SnapshotSeal, number: u64 },
-    /// Asks all members about a topic, through this one.
+    /// Asks this node to collect the answers of all members about a topic.
     Survey(Topic),
 }
 
@@ -313,12 +313,12 @@ pub enum ClientResponse<P = Bytes> {
     SnapshotBlock { tag: u64, payload: P },
     /// The response to `Roster`.
     Roster { tag: u64, roster: Box<Roster> },
-    /// The response to `Inquire`. If `request` is the tag [`ANNOUNCEMENT`], the response is unsolicited, and reports
-    /// that the bytes of a large request are still arriving.
+    /// The response to `Inquire`. A node also sends it unsolicited, to report that the bytes of a large request are
+    /// still arriving. In that case `request` is the tag [`ANNOUNCEMENT`].
     Progress {
         request: RequestKey,
-        /// Whether the request is queued, proposed or forwarded. This is only ever true of writes and of session
-        /// requests, such as registrations.
+        /// Whether the request is queued, proposed or forwarded. Only writes and session requests, such as
+        /// registrations, can be pending.
         is_pending: bool,
     },
     /// The response to `Survey`. A node leaves the payload empty. The node's driver holds the response back, and fills
@@ -467,8 +467,9 @@ impl Refusal {
         }
     }
 
-    /// Whether the refused attempt can never be executed, because it was never proposed.
-    pub fn was_never_proposed(&self) -> bool {
+    /// Whether the refused attempt was not executed and never will be. Either it was never proposed, or the check of
+    /// rights denied it when its log entry was applied.
+    pub fn rules_out_execution(&self) -> bool {
         !matches!(self, Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale)
     }
 }

@@ -1,8 +1,8 @@
 //! The messages between nodes, and between clients and nodes. [`crate::wire`] encodes them.
 //!
-//! New variants are only added at the end of an enum, so that neighbouring versions understand each other. The types
-//! are generic over the payload. In memory, the payload is a [`Batch`](crate::batch::Batch) or [`Bytes`](bytes::Bytes).
-//! In an encoded header, the payload's length takes its place.
+//! New variants are added only at the end of an enum, so that consecutive versions of Ios understand each other. The
+//! types are generic over the payload. In memory, the payload is a [`Batch`](crate::batch::Batch) or
+//! [`Bytes`](bytes::Bytes). In an encoded header, the payload's length takes its place.
 
 mod client;
 mod peer;

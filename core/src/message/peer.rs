@@ -31,7 +31,7 @@ pub enum PeerMessage<P = Batch> {
     PreVoteReply {
         /// From the request.
         view: View,
-        /// Whether the sender of this reply, too, believes that the leader has failed.
+        /// Whether the sender of this reply also believes that the leader has failed.
         missing_leader: bool,
         /// The highest view that the sender has promised.
         promised: View,
@@ -75,7 +75,7 @@ pub enum PeerMessage<P = Batch> {
     /// The leader's heartbeat.
     Heartbeat {
         view: View,
-        /// The number of the heartbeat within its view, unrelated to the view's own round. Acknowledgements repeat it.
+        /// The heartbeat's sequence number within its view; not the round of the view. Acknowledgements echo it.
         round: u64,
         /// The leader's commit index; zero until it has committed the entries that it recovered in phase 1.
         commit_index: Index,
@@ -86,7 +86,7 @@ pub enum PeerMessage<P = Batch> {
         /// The number of the acknowledged heartbeat. The message also acknowledges all earlier heartbeats.
         round: u64,
         /// Set if the sender's log is incomplete or has an unreadable record: everything up to here must be committed
-        /// to repair the log. The index is zero if the sender is waiting for a snapshot, and so cannot lead.
+        /// to repair the log. Zero means that the sender is waiting for a snapshot, and so cannot lead.
         incomplete_until: Option<Index>,
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
@@ -192,7 +192,7 @@ pub enum PeerMessage<P = Batch> {
     },
     /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),
-    /// The sender's [`PeerStatus`], sent periodically on links where one end has no vote.
+    /// The sender's [`PeerStatus`], sent periodically on links where the sender or the receiver has no vote.
     Standing(Box<PeerStatus>),
     /// Like `Accept`, but with only the batch's digest, for a receiver that may have the batch already. This message
     /// never overtakes an earlier message that carries the batch.
@@ -279,7 +279,7 @@ pub struct PeerStatus {
     pub epoch: Epoch,
     /// The disk holds everything up to here.
     pub commit_index: Index,
-    /// Whether the disk has no vote, and has not been removed.
+    /// Whether the disk is waiting to become a voter: it has no vote and has not been removed.
     pub wants_vote: bool,
     /// The sender's own addresses, from its options.
     pub addresses: Addresses,
@@ -429,7 +429,8 @@ pub struct Hello {
     /// The nonce of the sender's disk.
     pub nonce: DiskNonce,
     pub incarnation: Incarnation,
-    /// The cluster id, and the disk nonces of its initial members in member order, once they are durable at the sender.
+    /// The cluster id, and the disk nonces of the initial members in member order. `None` until the sender has stored
+    /// them durably.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// Whether the sender knows that the bootstrap is durable at every initial member.
     pub complete: bool,
@@ -454,7 +455,7 @@ pub enum LinkRefusal {
     Disk,
     /// A later incarnation of the same disk is known: the node runs on an old copy, or two processes use one directory.
     Incarnation,
-    /// Another disk votes for this id, and is connected. The epoch is that of the member that refuses.
+    /// The voter with this id has another disk, and is connected. The field is the epoch of the refusing member.
     Taken(Epoch),
 }
 
@@ -480,7 +481,7 @@ impl fmt::Display for LinkRefusal {
     }
 }
 
-/// One chunk of a promise. It lists everything that the sender holds in `from..to`, above `compacted_below`.
+/// One chunk of a promise. It lists everything that the sender holds in `from..to`, above `compacted_through`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Promise<P = Batch> {
     pub view: View,
@@ -491,7 +492,7 @@ pub struct Promise<P = Batch> {
     /// One past the last index at which the sender holds anything.
     pub end: Index,
     /// Everything up to and including this index had been compacted away when the chunk was made.
-    pub compacted_below: Index,
+    pub compacted_through: Index,
     /// The sender knows everything up to here to be committed.
     pub commit_index: Index,
     /// Whether the sender's log is incomplete. If so, a newer record may have been lost at any index whose entry is not

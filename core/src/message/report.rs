@@ -132,7 +132,7 @@ pub struct Usage {
 /// The latest backup, as reported to the cluster by the program that took it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// Unknown if `ios backup --follow` has not stored anything yet.
+    /// The time of the backup. It is unknown as long as `ios backup --follow` has not stored anything.
     pub time: UnixTime,
     pub overdue_at: Option<UnixTime>,
 }
@@ -277,7 +277,8 @@ pub struct Host {
     pub files: Utilization,
     /// Whether the data directory accepts writes.
     pub storage: Storage,
-    /// The node's peer address, if it is a loopback address although other members are on other machines.
+    /// Set if the node's peer address is a loopback address, although other members are on other machines. The text is
+    /// that address.
     pub loopback: Option<String>,
     /// How long writes have waited without the log advancing.
     pub commit_wait: Span,
@@ -310,11 +311,11 @@ pub struct Certificate {
     pub not_before: u64,
     /// The end of its validity, in seconds since 1970.
     pub not_after: u64,
-    /// Why the certificate files on disk were rejected, if they differ from the certificate in use.
+    /// Set if the certificate files on disk have changed, but could not be loaded. The text says why.
     pub reload_error: Option<String>,
     /// Whether its extended key usage allows server authentication.
     pub is_for_servers: bool,
-    /// A defect of the loaded certificate files, other than dates or key usage, that may make some clients fail.
+    /// A defect of the loaded certificate files that may make some clients fail. Dates and key usage are not covered.
     pub defect: Option<String>,
 }
 

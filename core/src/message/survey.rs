@@ -1,4 +1,4 @@
-//! Surveys: one member asks all members about facts that only their drivers know, on behalf of a client.
+//! Surveys: on behalf of a client, one member asks all members about facts that only their drivers know.
 //!
 //! The node only admits the client's request. The drivers exchange these messages, and encode the answers.
 
@@ -12,8 +12,8 @@ pub enum Topic {
     Top,
     /// Connections and watches.
     Clients,
-    /// The report and the load of each member. Only members start this survey; a client that asks gets an empty
-    /// payload.
+    /// The report and the load of each member. Only a member can start this survey. A client that requests it
+    /// gets an empty payload.
     Overview,
 }
 
@@ -21,6 +21,7 @@ pub enum Topic {
 pub enum SurveyMessage {
     /// Asks for the facts about `topic` that `caller` has the right to see.
     Question { number: u64, topic: Topic, caller: Caller },
-    /// `part` is `None` if the sender cannot tell which rights the caller has.
+    /// `part` is the answering member's encoded facts. It is `None` if that member cannot determine the caller's
+    /// rights.
     Answer { number: u64, part: Option<Vec<u8>> },
 }

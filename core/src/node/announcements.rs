@@ -1,7 +1,7 @@
 //! Notifies connected clients when the members or their addresses change.
 //!
-//! A client asks for the addresses when it connects. If it stayed on that connection while all other members moved or
-//! were replaced, it would know no valid address once its own member fails.
+//! A client asks for the addresses when it connects. While it stays connected to one member, all other members may
+//! move or be replaced. Without announcements, the client would then know no valid address when that member fails.
 
 use super::Node;
 use crate::{
@@ -16,7 +16,7 @@ use alloc::{
     vec::Vec,
 };
 
-/// The connections to notify of a change, and the last known addresses, by which a change is detected.
+/// The connections to notify of a change, and the last known addresses, which are kept to detect a change.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcements {
     pub(super) subscribers: BTreeSet<ConnectionId>,
@@ -26,8 +26,8 @@ pub(super) struct Announcements {
 }
 
 impl<S: Service> Node<S> {
-    /// Answers a request for the members, and subscribes the connection to changes. A client that does not want to
-    /// subscribe uses the tag [`ANNOUNCEMENT`].
+    /// Answers a request for the members, and subscribes the connection to changes. Announcements carry the reserved
+    /// tag [`ANNOUNCEMENT`]. A request that itself uses this tag is answered once and does not subscribe.
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
         if tag != ANNOUNCEMENT {
             self.announcements.subscribers.insert(connection);
@@ -44,8 +44,8 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
         let log = self.replica.log();
-        // The addresses change when the log reaches an epoch. The members change later, when the replica enters that
-        // epoch.
+        // A new epoch takes effect in two steps. The addresses change when the commit index reaches the epoch. The set
+        // of members changes later, when the replica enters the epoch.
         let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.members());
         if self.announcements.source.replace(source) != Some(source) {
             self.announce_if_changed(out);

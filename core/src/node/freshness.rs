@@ -1,9 +1,10 @@
 //! Decides whether a node's local state is fresh enough to authorize reads.
 //!
 //! Stale reads, watches and backups need no leader, so they are checked against rights that may be stale:
-//! - A new disk replays the log from its start, where authentication is off. It serves no data until it has caught up.
-//! - A partitioned member misses password changes and revocations, so it honours its stale rights only for a bounded
-//!   time. Operators are exempt from that bound, so that they can diagnose the member.
+//! - A member with a new disk replays the log from the start, where authentication is still off. So the member serves
+//!   no data until it has caught up.
+//! - A partitioned member misses password changes and revocations, so it trusts its copy of the rights only for a
+//!   bounded time. Operators are exempt from that bound, so that they can diagnose the member.
 
 use super::Node;
 use crate::{

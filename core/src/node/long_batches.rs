@@ -1,6 +1,6 @@
 //! Tracks the batches that take long to execute, so that the replica does not mistake busy members for failed ones.
-//! Before a batch is executed here, only an estimate is known. Afterwards the measured time replaces it, because the
-//! estimate may be far too high.
+//! Until this node has executed a batch, the execution time is only an estimate. Afterwards the measured time is used,
+//! because the estimate may be far too high.
 
 use super::Node;
 use crate::{
@@ -16,7 +16,7 @@ const GRACE_FACTOR: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct LongBatches {
-    /// The execution time of the entries up to this index has been estimated.
+    /// The last index whose execution time has been estimated.
     estimated: Index,
     /// Long batches that were still unexecuted at the last check, with their estimated execution times.
     pending: VecDeque<(Index, Span)>,

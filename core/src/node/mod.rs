@@ -10,8 +10,9 @@
 //!   after each input: act on newly durable records; execute and answer committed commands; process one more block
 //!   of a snapshot that is being taken or received
 //! ```
-//! A large batch is executed only after the urgent output: journal records and the next proposal. The driver performs
-//! that output and wakes the node again. The node then executes the batch while disks and peers work.
+//! Journal records and the next proposal are *urgent output*, which must not wait for the execution of a large batch.
+//! So the node returns that output first. The driver performs it and wakes the node again. The node then executes the
+//! batch while disks and peers work.
 
 mod announcements;
 mod freshness;
@@ -356,8 +357,8 @@ impl<S: Service> Node<S> {
                 }
             }
             Input::Wake => {
-                // Reads are answered after all other input, so that messages of members do not wait behind long
-                // answers.
+                // Reads are answered after all other input, so that messages from peers do not wait behind large
+                // replies.
                 self.answer_reads(out);
                 self.serve_watches(out);
                 self.machine.free_garbage();
@@ -498,7 +499,7 @@ impl<S: Service> Node<S> {
         self.replica.in_force()
     }
 
-    /// Whether the disk of this node has a vote in its epoch.
+    /// Whether this node, with its current disk, has a vote in its epoch.
     pub fn votes(&self) -> bool {
         self.replica.votes()
     }
@@ -631,7 +632,7 @@ impl<S: Service> Node<S> {
         matches!(self.phase, Phase::Running | Phase::TransferringLeadership)
     }
 
-    /// Shuts down. A leader transfers its leadership first, unless a second call cuts the wait for the transfer short.
+    /// Shuts down. A leader transfers its leadership first. A second call ends the wait for that transfer.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
             self.phase = Phase::TransferringLeadership;
@@ -803,7 +804,7 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// The configuration of the epoch in which the recovered disk votes, without addresses; `None` if that configuration
+/// The configuration of the epoch in which the recovered node votes, without addresses; `None` if that configuration
 /// cannot result from changes to `genesis`.
 fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
     let Some(EnteredEpoch { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {

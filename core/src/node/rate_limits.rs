@@ -7,10 +7,10 @@ use crate::{
 };
 use core::num::NonZeroU32;
 
-/// Burst size: an idle user accumulates up to this much time's worth of requests.
+/// The burst size. An idle user may send at once as many requests as its rate limit allows in this time.
 const BURST: Span = Span::secs(1);
-/// The cost of a command that is exempt from its user's rate limit. Each command is charged this cost once, plus once
-/// more for each full KiB of its size.
+/// A command that is exempt from its user's rate limit is charged to a separate bucket. The charge is this cost once,
+/// plus once more for each full KiB of the command's size.
 const EXEMPT_COST: Span = Span::millis(1);
 
 #[derive(Clone, Default, Debug)]

@@ -42,7 +42,7 @@ struct SlowClient {
 #[derive(Debug)]
 pub(super) struct RefusedRead {
     pub read: Read,
-    /// The byte limit that is reached, or `None` if only the number of reads is at [`Options::reads_max`].
+    /// The byte limit that caused the refusal. `None` if the cause was the limit on the count, [`Options::reads_max`].
     pub limit: Option<Limit>,
 }
 
@@ -117,7 +117,7 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// Records that a client's send buffer is full (`open` is false) or has drained.
+    /// Records the state of a client's send buffer: `open` is false if the buffer is full, and true if it has drained.
     pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
         self.drained_clients.retain(|other| *other != connection);
         if !open {

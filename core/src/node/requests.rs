@@ -106,7 +106,8 @@ impl<S: Service> Node<S> {
             return Err(Refusal::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            // The rate limit must not make a user's leases and sessions expire, so refreshes have a separate bucket.
+            // The rate limit must not make a user's leases and sessions expire, so their renewals have a separate
+            // bucket.
             (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
@@ -135,8 +136,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether `message` forwards an unauthorized configuration change. The follower's own check may have used stale
-    /// state.
+    /// Whether `message` forwards an unauthorized configuration change. The forwarding follower has checked this
+    /// too, but its state may have been stale.
     #[inline]
     pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
         let PeerMessage::ForwardChange(change) = message else { return false };
@@ -157,8 +158,8 @@ impl<S: Service> Node<S> {
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
-            // This follower forwards the request, but at a limited rate. The gateway does not stop every unknown user:
-            // for an HTTP request without a body, it does not check that the certificate names a user.
+            // This follower forwards the request, but at a limited rate. The limit is needed because the gateway lets
+            // some unknown users through: it does not check the certificate's user if an HTTP request has no body.
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {
@@ -174,8 +175,8 @@ impl<S: Service> Node<S> {
             ReadMode::Stale => self.serves_reads() && !self.has_outdated_rights(read.caller.borrowed()),
             ReadMode::Leader | ReadMode::Participant => self.participates(),
         };
-        // A node that has lost its state cannot answer even a stale read. A state restored from a backup keeps the old
-        // cluster's revision and lease ids until the start batch is applied.
+        // A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until
+        // it has applied the start batch: before that, its state has the old cluster's revision and lease ids.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
@@ -225,7 +226,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// The status without the state hash, unless `caller` has the right to monitor. The hash depends on all stored
+    /// The status. It includes the state hash only if `caller` has the right to monitor. The hash depends on all stored
     /// values, so a user could use it to test guesses about the values of other users.
     fn status_for(&self, caller: &Caller) -> Status {
         match self.machine.service().authorize(caller.borrowed(), Action::Use(Right::Monitor)) {
@@ -357,8 +358,8 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
         kind.record(turn.now.since(at));
-        // The gateway sent this session command just before authentication was enabled. Make the gateway retry: the
-        // retry carries the member's identity.
+        // If a session command of the gateway is denied, it was sent just before authentication was enabled. Make the
+        // gateway retry: the retry carries the member's identity.
         let answer = match (request, answer) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, answer) => answer,

@@ -214,7 +214,7 @@ impl<S: Service> Node<S> {
         if !self.journal.can_write_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
-        // A snapshot that began before index `index_min` is applied would not cover that index.
+        // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
         if index_min <= self.applied {
             self.replica.request_snapshot(index_min);
         }

@@ -1,10 +1,10 @@
 //! Quorum systems: which members suffice to commit a batch (a phase 2 quorum, Q2) and to elect a leader (a phase 1
 //! quorum, Q1).
 //!
-//! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two Q2s need
-//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if it meets the requirement. Where possible, this
-//! is proved by arithmetic: the two counts or weights together exceed the total. Otherwise every pair of a Q1 and a Q2
-//! is tested. A grid always passes, because each row crosses each column.
+//! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two quorums of
+//! the same phase need not intersect. A [`QuorumSystem`] can only be built if it meets the requirement. Where possible,
+//! this is proved by arithmetic: the two counts or weights together exceed the total. Otherwise every pair of a Q1 and
+//! a Q2 is tested. A grid always passes, because each row crosses each column.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module counts members to decide whether they form a quorum.
@@ -215,10 +215,10 @@ impl QuorumSystem {
     /// Tests every split of the members into two sets. Disjoint quorums exist only if some split has a Q2 on one side
     /// and a Q1 on the other.
     fn disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
-        let is_pair =
+        let are_quorums =
             |(one, other): &(NodeSet, NodeSet)| self.has_phase2_quorum(*one) && self.has_phase1_quorum(*other);
         let (one, other) =
-            self.members.subsets().map(|one| (one, self.members.difference(one))).find(|pair| is_pair(pair))?;
+            self.members.subsets().map(|one| (one, self.members.difference(one))).find(|pair| are_quorums(pair))?;
         Some((
             smallest_within(one, |nodes| self.has_phase2_quorum(nodes)),
             smallest_within(other, |nodes| self.has_phase1_quorum(nodes)),

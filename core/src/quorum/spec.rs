@@ -61,8 +61,8 @@ pub enum QuorumSpec {
 }
 
 impl QuorumSpec {
-    /// Whether the specification gives each member a weight or a position. Such a specification does not fit a
-    /// different membership.
+    /// Whether the specification refers to individual members, by weight, grid position or id. Such a specification
+    /// does not fit a different membership.
     pub fn describes_members(&self) -> bool {
         matches!(self, QuorumSpec::Weighted { .. } | QuorumSpec::Grid { .. } | QuorumSpec::Explicit { .. })
     }

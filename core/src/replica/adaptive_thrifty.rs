@@ -1,8 +1,8 @@
 //! Measures which of two modes is faster: sending a batch to a quorum only (*thrifty mode*), or to every member.
 //!
-//! Sending to all keeps one slow acceptor from delaying a batch. The price is one message and one sync for each
-//! member that was not needed. If members run on separate machines, that extra work delays no other member. If they
-//! share a disk, processors or an uplink, the unneeded members slow down the needed ones.
+//! Sending to all means that a single slow acceptor cannot delay a batch. The price is one message and one sync for
+//! each member that was not needed. If members run on separate machines, that extra work delays no other member. If
+//! they share a disk, processors or an uplink, the unneeded members slow down the needed ones.
 //!
 //! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: each period of [`PERIOD_BATCHES`]
 //! batches contains a *trial*, one block of [`BLOCK_BATCHES`] batches.
@@ -10,7 +10,7 @@
 //! The leader compares the trial with the preceding block, which ran under the same load. Only the second half of each
 //! block is measured, so that the members that thrifty mode left out have time to catch up. With enough measurements,
 //! the leader switches to the other mode if that is clearly faster. A batch is *late* if its quorum does not answer in
-//! time. One late batch costs more time than thrifty mode saves on thousands of others. So after a late batch the
+//! time. One late batch costs more time than thrifty mode saves on thousands of batches. So after a late batch the
 //! leader sends to all again, until new measurements favour thrifty mode.
 //!
 //! # Why it is safe

@@ -11,9 +11,9 @@
 //!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
 //!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
 //! - *Fair shares.* [Tenants](crate::fair) take turns, both in the urgent queue and in the ordinary queue. So the
-//!   expected wait of a command depends on the queued bytes of its own tenant, and a flood is refused while the
-//!   commands of others are admitted. While several users write, the send window is kept small, so that little of one
-//!   user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
+//!   expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused while
+//!   the commands of others are admitted. While several users write, the send window is kept small, so that little of
+//!   one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
 //!   because one application often has many addresses.
 //! - *Costly commands.* A short command may visit many keys. The command's estimated execution time is charged to its
 //!   tenant in the fair queue. At most one costly batch is in flight at a time.
@@ -243,7 +243,7 @@ pub(super) struct Backlog {
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
     /// The pending session requests of this node's clients. A client abandons a slow request if the node reports, in
-    /// answer to an inquiry, that the request is not pending. So without this set, each retry of a registration would
+    /// answer to an inquiry, that the request is not pending. Without this set, each retry of a registration would
     /// open another session, and a slow keep-alive would never be answered.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
     /// Until this time, admission by delay applies even if the queue is no longer congested. The clients of refused
@@ -252,7 +252,7 @@ pub(super) struct Backlog {
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// The user who sent the latest ordinary command, not counting commands without a user.
+    /// The user who most recently sent an ordinary command. Commands without a user do not change it.
     last_user: Option<Tenant>,
     /// The send number of the costly batch in flight. No ordinary command is sent until that batch is acknowledged.
     costly_send: Option<u64>,
@@ -553,12 +553,12 @@ impl Backlog {
         }
     }
 
-    /// Records that acknowledgements wait behind bulk data that is sent in the opposite direction.
+    /// Records that acknowledgements are delayed, because they wait behind bulk data on their way to this node.
     pub(super) fn expect_delayed_acks(&mut self) {
         self.window.raise_base_delay();
     }
 
-    /// Shrinks the send window, because the receiver has refused commands for overload.
+    /// Shrinks the send window, because the receiver is overloaded and has refused commands.
     pub(super) fn back_off(&mut self) {
         self.window.restart_slow_start();
     }

@@ -5,13 +5,13 @@
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
 //! A follower that [forwards](super::forwarding) a client's writes also forwards that client's changes. The leader
-//! checks them like the changes that its own clients request.
+//! checks a forwarded change in the same way as a change from one of its own clients.
 //! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
 //!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
 //!   it reports that the outcome is unknown. It never sends the message again.
-//! - *Delay.* A change names the epoch that it begins, so a delayed change has no effect once another change has begun
-//!   that epoch.
+//! - *Delay.* A change carries the number of the epoch that it is meant to start. So a delayed change has no effect if
+//!   another change has already started that epoch.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
@@ -150,7 +150,8 @@ impl Replica {
         self.check_versions(&self.configuration, level).is_ok()
     }
 
-    /// Checks that the members can read an entry of this level. A disconnected member that is being removed is exempt.
+    /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
+    /// is connected.
     fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
         if level > self.options.level {
             return Err(format!("{} must not use level {level}: see `level` in its configuration", self.me));
@@ -162,8 +163,8 @@ impl Replica {
         }
     }
 
-    /// Checks that the voters after the change can elect this leader again and commit. Without `force`, they must be
-    /// able to do so even if one new disk fails.
+    /// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
+    /// `force`, this must hold even if one new disk fails.
     fn check_voters(
         &self,
         now: Time,

@@ -12,8 +12,8 @@
 //!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's, because every member
 //!      outside M has promised. Propose u's batch: any batch chosen in u or below equals it, by induction over the
 //!      views between. Propose a no-op only if no answer has an acceptance and no member has compacted k away.
-//!    - If a member has compacted k away, then k is committed. If the other members then report no acceptance, or M
-//!      contains a phase 2 quorum, only a snapshot has the result.
+//!    - If a member has compacted k away, then k is committed. In that case the candidate needs a snapshot if the other
+//!      members report no acceptance, or if M contains a phase 2 quorum.
 //!
 //! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
 //! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -37,11 +37,12 @@
 //! # Disks that ignore syncs
 //! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
 //! survives that if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
-//! proof needs to know what that member has accepted at k, so the member must be outside M. Where each pair of quorums
-//! shares two members, as majorities of an even number of members do, a candidate therefore has a second condition. It
-//! waits, or installs a snapshot, unless the members outside M contain a phase 1 quorum. If all members have answered
-//! and none can send a snapshot of k, then waiting reveals nothing more, and rule 3 alone applies. Without this
-//! exception, one damaged disk would stop a cluster of two members permanently.
+//! proof needs to know what that member has accepted at k, so the member must be outside M. So a second condition
+//! applies if each pair of quorums shares two members, as majorities of an even number of members do: the members
+//! outside M must contain a phase 1 quorum. Until they do, the candidate waits or installs a snapshot.
+//!
+//! There is one exception. If all members have answered and none can send a snapshot of k, then waiting reveals nothing
+//! more, and rule 3 alone applies. Otherwise one damaged disk would stop a cluster of two members permanently.
 //!
 //! Members also report the digests of the last batches that they have compacted since their start. If an answer has
 //! such a digest for k, only a batch with that digest can be the decision.
@@ -62,7 +63,7 @@ pub struct Answer {
     /// One past the last index at which the member holds anything.
     pub end: Index,
     /// The member has compacted everything up to and including this index.
-    pub compacted_below: Index,
+    pub compacted_through: Index,
     /// The member knows everything up to here to be committed.
     pub commit_index: Index,
     /// Whether the member's log is incomplete: it cannot identify every record that it lost.
@@ -99,12 +100,12 @@ impl Decision {
     }
 }
 
-/// Which members must report all their acceptances before a candidate may assume that no hidden acceptance matters.
+/// Which members must report all their acceptances before a candidate may decide an index.
 #[derive(Clone, Copy, Debug)]
 pub enum RequiredReports {
     /// This requirement is sufficient if no disk has ignored a sync.
     OneOfEachPhase2Quorum,
-    /// This requirement tolerates disks that ignore syncs. If neither a missing answer nor a snapshot can reveal more,
+    /// This requirement tolerates disks that ignore syncs. If all members have answered and none can send a snapshot,
     /// [`Self::OneOfEachPhase2Quorum`] applies instead.
     Phase1Quorum,
 }
@@ -174,16 +175,16 @@ pub fn decide(
         let may_have_lost_record = answer.loss && !entry.is_some_and(|entry| entry.certain);
         let has_newer_unknown =
             entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
-        if may_have_lost_record || has_newer_unknown || k <= answer.compacted_below {
+        if may_have_lost_record || has_newer_unknown || k <= answer.compacted_through {
             hiding = hiding.with(*node);
         }
     }
     // An index that any member reports as committed is chosen. It is never filled with a no-op.
     let is_chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
-    let compacted_by = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
+    let compacted_by = complete_answers().find(|(_, answer)| k <= answer.compacted_through).map(|(node, _)| *node);
     // If a member knows the digest of the committed batch, and nobody holds that batch, no other batch may be proposed.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
-    let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_below && !answer.has_lost_state);
+    let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_through && !answer.has_lost_state);
     let may_be_hidden = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
     match highest {
         _ if may_be_hidden => compacted_by.map_or(Decision::Wait, Decision::Install),
@@ -194,8 +195,8 @@ pub fn decide(
     }
 }
 
-/// Whether nothing can be chosen beyond the last index in any answer. Only members that did not answer, or cannot
-/// identify every lost record, could hide something there.
+/// Whether the answers prove that nothing is chosen above the highest index that they report. Only members that did not
+/// answer, or cannot identify every lost record, could hide something there.
 pub fn rules_out_later_entries(
     quorums: &QuorumSystem,
     required: RequiredReports,

@@ -11,9 +11,11 @@
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
 //! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
-//! the recovered range is committed. If a leader receives a committed batch that differs from its own proposal, or at
-//! an index where it has proposed nothing, a later view has overtaken the leader. The leader then steps down before it
-//! stores the batch (H1). If the batch equals the leader's proposal, the leader's commit index stays correct no matter
+//! the recovered range is committed. A leader may receive a committed batch for an index at which it has proposed
+//! another batch, or nothing. That means that a later view has overtaken the leader, so the leader steps down before it
+//! stores the batch (H1).
+//!
+//! If the batch equals the leader's proposal, the leader's commit index stays correct no matter
 //! which view chose the batch: every replica that accepted in this leader's view at that index accepted that batch.
 //! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
 
@@ -50,14 +52,16 @@ pub(super) struct CommitTracker {
     /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
     /// index. See [`Replica::next_in_ring`].
     ring_position: u8,
-    /// Members that are not asked first: they did not answer, or were slow to report that they have nothing.
+    /// Members that a fetch skips if possible: they did not answer, or were slow to report that they have nothing.
     silent: NodeSet,
     /// When the first member was added to `silent`.
     silent_since: Time,
     /// A fetch times out after this time or after the retry interval, whichever is longer. The value is twice the time
-    /// that the last answer took, and doubles whenever an answer comes too late. Answers may be large and links slow.
-    /// With a shorter timeout, a replica would always ask another member before the answer arrives, discard the late
-    /// answer, and so load the links with the same data for ever.
+    /// that the last answer took, and doubles whenever an answer comes too late.
+    ///
+    /// The timeout adapts because answers may be large and links slow. If the timeout were shorter than a round trip,
+    /// a replica would always ask another member before the answer arrives, and discard the late answer. The links
+    /// would then carry the same data for ever.
     fetch_timeout: Span,
 }
 
@@ -69,7 +73,7 @@ struct Fetch {
     at: Time,
 }
 
-/// The log is incomplete: recovery could not identify every lost record, so any index may have lost a record. Repair
+/// The log is incomplete: recovery could not tell which records are lost, so any index may be affected. Repair
 /// ends when everything up to `repair_target` is committed here. The target is one window above a leader's commit
 /// index, taken from the answer to a request of this incarnation.
 #[derive(Clone, Debug, Default)]
@@ -269,7 +273,7 @@ impl Replica {
 
     // ---- Fetching.
 
-    /// Whether batches are missing that are known to be chosen.
+    /// Whether this replica lacks a batch that it knows to be chosen.
     pub fn lacks_batches(&self) -> bool {
         self.commits.highest_chosen > self.log.commit_index()
     }
@@ -280,7 +284,7 @@ impl Replica {
         let needs_repair_target =
             self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
         let needs_fetch = self.lacks_batches() || needs_repair_target;
-        // Fetched batches are journalled, so a replica with a slow disk fetches later.
+        // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
         if self.commits.fetch.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
@@ -390,7 +394,7 @@ impl Replica {
             self.links.record_lag(from, turn.now);
         }
         if first <= self.log.base() {
-            // The first index asked for is compacted away here, so only a snapshot helps.
+            // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return self.offer_snapshot(turn, from);
         }
         if first <= self.log.last_evicted() {
@@ -508,8 +512,8 @@ impl Replica {
         }
     }
 
-    /// The index up to which everything must be committed here to complete the repair of the log. The index of an
-    /// unreadable record counts too: if its batch was never chosen, only a new batch at its index replaces it.
+    /// The index up to which everything must be committed here to complete the repair of the log. It also covers every
+    /// unreadable record: if the record's batch was never chosen, only a new batch at that index replaces the record.
     pub(super) fn incomplete_until(&self) -> Option<Index> {
         self.incomplete_log.as_ref().and_then(|incomplete| incomplete.repair_target).max(self.log.last_unknown())
     }

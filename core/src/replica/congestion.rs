@@ -127,7 +127,8 @@ impl Replica {
             return chosen;
         };
         let delivered_until = transfer.delivered_until.min(chosen);
-        // Each `ProbeAck` calls this function again, so a probe is sent only if there is a later index to ask about.
+        // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
+        // later index to ask about.
         if delivered_until <= self.log.commit_index() && transfer.delivered_until < self.commits.highest_chosen() {
             self.probe(turn, leader);
         }

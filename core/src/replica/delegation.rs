@@ -10,7 +10,7 @@
 //! A delegate decides nothing. It repeats the leader's proposal, including the leader's commit index, and counts
 //! durable acceptances of that (view, index, digest) by distinct members. Whether a phase 2 quorum has accepted is a
 //! fact about the acceptors, no matter which replica counts. So several delegates may run the same proposal, each may
-//! crash at any point, and their state is volatile. A promise of a higher view ends all delegated work of a lower one.
+//! crash at any point, and their state is volatile. Promising a higher view ends all delegated work of lower views.
 //!
 //! # Why it is live
 //! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is suspected
@@ -42,7 +42,7 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A member that has not been heard for this many heartbeat intervals is not asked first.
+/// A member that has been silent for this many heartbeat intervals is not among those asked first to accept a batch.
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
@@ -94,7 +94,8 @@ impl Replica {
             Delegate::None => None,
             _ if self.is_overloaded_by_forwards(now) || self.is_too_large_to_delegate(batch) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
-            // Do not delegate: the batch could reach `origin` before the message that tells `origin` its index.
+            // A delegate's copy of the batch could reach `origin` before the leader has told `origin` the batch's
+            // index. So the leader does not delegate.
             Delegate::Rotate(_) if origin.is_some() => None,
             Delegate::Rotate(delegates_max) => {
                 let leader = self.role.leader_mut();
@@ -124,7 +125,7 @@ impl Replica {
     }
 
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
-    /// member slower than the median: batches are executed in order, so a slow delegate holds up every later one.
+    /// member slower than the median: batches are executed in order, so a slow delegate delays all later batches.
     fn delegates(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let unsuspected = self.peers_by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
         let middle = unsuspected.clone().count().saturating_sub(1) / 2;
@@ -328,8 +329,8 @@ impl Replica {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known_commit_index = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
-        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it can learn of
-        // the batches that are committed here without this delegate's help.
+        // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
+        // committed here, the leader can learn that without this delegate's help.
         running.retain(|index, running| {
             let acceptance = log.at(*index).accepted.as_ref();
             *index > known_commit_index && acceptance.is_some_and(|(_, batch)| batch.digest() == running.digest)

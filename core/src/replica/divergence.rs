@@ -24,7 +24,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 /// The state hash is recorded at every index that is a multiple of this.
 pub const CHECKPOINT_EVERY: u64 = 64;
 /// Maximum number of checkpoints kept. If the leader does not have the checkpoint that a follower reports, the follower
-/// is not compared until the gap between the two has closed.
+/// is not compared until it reports a checkpoint that the leader has.
 const CHECKPOINTS_MAX: usize = 128;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.

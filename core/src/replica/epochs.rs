@@ -11,15 +11,16 @@
 //!    nothing beyond its window, and nothing above a boundary that it knows. The window reaches b + 1 only once the
 //!    leader knows that i is committed, and then the leader also knows b. Therefore no leader of the old epoch, however
 //!    outdated, proposes anything above b.
-//! 2. *Entering* takes three writes, each durable before the next one begins: all entries up to b, or a snapshot of
-//!    them; a record that they are committed; the identity, with the new epoch and a promise of one of its views.
+//! 2. *Entering* takes three writes, each durable before the next one begins. The first stores all entries up to b, or
+//!    a snapshot of them. The second records that they are committed. The third stores the identity, with the new epoch
+//!    and a promise of one of its views.
 //!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. After
 //!    the third write, the replica rejects the old epoch. So a replica that rejects an epoch can serve all entries of
 //!    that epoch as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier epoch is rejected like
 //!    any message of an old view. A message of a later epoch is not processed. Such a message only proves that
 //!    everything up to b is committed, and the receiver fetches those entries. The latest `Prepare` is kept until the
-//!    receiver has entered, because the new epoch waits for the receiver's promise.
+//!    receiver has entered that epoch, because the candidate waits for the receiver's promise.
 //! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. The leader
 //!    enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
@@ -44,8 +45,8 @@
 //!   the new epoch. If power fails everywhere after the identity is durable, the record of the second write shows that
 //!   b is committed, although no member may vote on b any more.
 //! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
-//! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. Its proposals
-//!   are not above b, and those up to b are committed already, so it can only propose the same batches.
+//! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. It proposes nothing
+//!   above b. All indexes up to b are committed already, so it can only propose the committed batches again.
 //! - *Reads at the old leader*: without delegates, the old leader is the first to know that b is committed, and stops
 //!   answering reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index
 //!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. One of
@@ -53,8 +54,10 @@
 //!
 //! # Why it is live
 //! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
-//! entered, none rejects the old epoch, and its voters finish it. There is one exception: the members that have entered
-//! all lose the same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of that epoch.
+//! entered, none rejects the old epoch, and its voters finish it. There is one exception, which needs two conditions.
+//! First, disk damage destroys the same entry of the old epoch at every member that has entered. Second, the remaining
+//! members contain no phase 2 quorum of the old epoch.
+//!
 //! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, one damaged
 //! member is enough to cause this, if that member fails before it has told the others that the epoch is over. Nothing
 //! false is served, but the cluster is unavailable.
@@ -82,7 +85,7 @@ const REQUEST_NUMBER_BITS: u32 = 40;
 pub(super) struct Epochs {
     /// The first index that this epoch decides. Everything below it is committed.
     pub(super) first: Index,
-    /// While the end of the epoch is being recorded, this holds the commit index in that record.
+    /// The commit index in the journal record that ends this epoch. Set only while that record is being written.
     recording_end: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
     pub(super) is_entering: bool,
@@ -157,7 +160,8 @@ impl Replica {
 
     /// The peers to ask for committed entries.
     pub(super) fn fetch_sources(&self) -> NodeSet {
-        // All voters known to this replica may have been replaced. The current voters then look like learners to it.
+        // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
+        // voters for learners.
         let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
         if may_be_behind || voters.is_empty() { self.links.known() } else { voters }

@@ -1,11 +1,11 @@
 //! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer asks for them.
 //!
-//! The log grows to the size of the state between two snapshots. Beyond
+//! Between two snapshots, the log can grow as large as the state. When the log's memory exceeds
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
 //! their digests and their locations in the journal.
 //!
 //! A follower cannot evict the batches that it accepts while it waits for older batches or for a snapshot. At twice the
-//! limit it stops accepting, and fetches those batches later.
+//! limit it stops accepting new batches, and fetches them later.
 //!
 //! # Why it is safe
 //! Only a batch that is committed, executed and durable is evicted, so it is needed only by peers. Every decision about
@@ -21,7 +21,7 @@
 //! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
 //!
 //! A follower that stops accepting still fetches. If the leader needs that follower's vote, the leader's commit index
-//! cannot advance, so the follower catches up and accepts a retransmission.
+//! stops advancing. That lets the follower catch up, and it then accepts the retransmitted proposal.
 
 use super::{Replica, turn::Turn};
 use crate::{

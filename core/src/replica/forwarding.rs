@@ -2,7 +2,7 @@
 //!
 //! With `participant = forward` a follower accepts commands too. Commands that arrive in one iteration of the driver's
 //! loop go to the leader as one batch. The leader queues them among its own, and reports the index and position that
-//! each command got. The follower sends the reply when it has executed the batch at that index itself.
+//! each command got. The follower replies to the client once the follower itself has executed that batch.
 //!
 //! Commands of local clients ([`ConnectionId::is_local`]) are always forwarded. These clients cannot connect to another
 //! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a
@@ -41,8 +41,8 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// A refusal can be merged into the preceding answer. At most this many of the latest outputs are searched for that
-/// answer.
+/// A refusal can be merged into the preceding `Forwarded` message. At most this many of the latest outputs are searched
+/// for that message.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
@@ -58,7 +58,7 @@ pub(super) struct Forwards {
     proposed: BTreeMap<Index, ProposedForward>,
     /// Number of waiting clients in `sent` and `proposed`.
     waiting: usize,
-    /// Everything up to here has been executed.
+    /// Every batch up to this index has been executed.
     applied: Index,
     /// The configuration change that is waiting for the leader's answer. Only one is forwarded at a time.
     pub(super) change: Option<SentChange>,
@@ -238,7 +238,8 @@ impl Replica {
             && request.waiter.can_change_member()
             && lag > self.options.election_timeout
         {
-            // The answer might come too late for a session or a lease. The leader answers sooner.
+            // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
+            // referred to the leader, which answers sooner.
             return Some(request);
         }
         if has_bulk_traffic && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
@@ -290,8 +291,8 @@ impl Replica {
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
 
-    /// Times out a command if the leader has not reported its index in time, or its batch was not executed here in
-    /// time: this replica may hear the leader and still be unable to fetch that batch.
+    /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
+    /// time. The second case occurs when this replica hears the leader but cannot fetch that batch.
     ///
     /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
     /// would only add load.
@@ -351,8 +352,8 @@ impl Replica {
         }
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
         if matches!(outcome, ForwardOutcome::Overloaded { retry_after, .. } if retry_after > Span::ZERO) {
-            // Without backing off, commands that will be refused keep the link's queue full. This replica's acceptances
-            // wait in that queue, so the leader commits less and refuses more.
+            // If this replica did not back off, it would fill the link's queue with commands that the leader refuses.
+            // Its acceptances would wait in that queue, so the leader would commit less and refuse more.
             forwards.backlog.back_off();
         }
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome

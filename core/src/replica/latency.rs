@@ -13,16 +13,16 @@
 //!   such as a pause of the leader, favours none of them.
 //! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that answered a request late
 //!   is ranked last for a while. That period doubles each time the member is late again soon after the period ends.
-//!   After the period, the next batch that is sent to the member tests the member again.
+//!   After the period, the member's answer to its next batch shows whether it is still slow.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
 //!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
 //!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently
 //!   consider every batch late.
 //!
 //! # Why it is safe
-//! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It orders the members
-//! that are asked first. Acceptances count the same from every member, and a late batch goes to all others in the end.
-//! The state is volatile, is dropped when the view ends, and has one entry for each member.
+//! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It only decides which
+//! members are asked first. Every member's acceptance counts the same, and a late batch is eventually sent to all
+//! members. The state is volatile, is dropped when the view ends, and has one entry for each member.
 
 use super::retry_interval;
 use crate::{
@@ -109,7 +109,7 @@ impl PeerLatency {
         let member = self.members.entry(node).or_default();
         let duration = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
         let doublings = match member.suspicion {
-            // The late request was sent before the suspicion began.
+            // Already suspected. Late answers during this period do not extend it.
             Some(suspicion) if now < suspicion.until => return,
             Some(Suspicion { until, doublings }) if now < until + duration(doublings) => {
                 (doublings + 1).min(DOUBLINGS_MAX)

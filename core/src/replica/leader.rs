@@ -43,7 +43,7 @@ impl Role {
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) view: View,
-    /// The last index of the *recovered range*: the indexes that phase 1 has decided for this leader.
+    /// The last index of the *recovered range*. That range holds the indexes whose batches phase 1 has determined.
     pub(super) recovered_until: Index,
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
     pub(super) is_window_open: bool,
@@ -59,7 +59,7 @@ pub(super) struct Leader {
     /// The nonce of each follower's latest forwarded message, for each lane. The `bool` in the key is false for
     /// ordinary commands, and true for urgent commands and configuration changes.
     pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
-    /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
+    /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
     pub(super) latency: PeerLatency,
     /// Decides whether to ask only a quorum of peers, for `thrifty = auto`.
     pub(super) adaptive_thrifty: AdaptiveThrifty,
@@ -153,7 +153,7 @@ impl Leader {
         }
     }
 
-    /// Whether the commit index of at least an election timeout ago is known.
+    /// Whether there is a sample of the commit index that is at least an election timeout old.
     pub(super) fn has_samples(&self) -> bool {
         self.samples[0].is_some()
     }
@@ -174,8 +174,8 @@ impl Leader {
     }
 
     /// Whether `batch`, committed at `index`, proves that a later view exists: this leader has proposed a different
-    /// batch there, or none yet. An equal batch may also have been chosen by a later view, but then everything that
-    /// this leader says about that batch is still true.
+    /// batch there, or none yet. A later view may also have chosen the same batch that this leader proposed. That case
+    /// is harmless: everything that this leader says about the batch is still true.
     pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
         let planned =
             || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
@@ -193,7 +193,7 @@ impl Leader {
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
     }
 
-    /// Whether a proposal up to `index` was retransmitted and is still not chosen.
+    /// Whether the first unchosen proposal is at or below `index`, and was retransmitted or had a late delegate.
     pub(super) fn is_stalled_up_to(&self, index: Index) -> bool {
         self.window
             .unchosen()

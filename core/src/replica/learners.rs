@@ -13,8 +13,8 @@
 //! that can finish the old epoch. Every leader proposes that first entry, even without clients.
 //!
 //! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
-//! leader promotes a disk only if the disk has reported, in the leader's epoch, that it is waiting to become a voter. A
-//! removed disk never reports that: its identity records the removal together with the epoch.
+//! leader promotes a disk only if the disk has asked, in the leader's epoch, to become a voter. A removed disk never
+//! asks: its identity records the new epoch and the removal in the same update.
 //!
 //! # Why lost, late and repeated reports do no harm
 //! An epoch and a commit index remain valid once reported. A report identifies its disk, so it is not mistaken for a
@@ -79,8 +79,8 @@ impl Replica {
         self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
-    /// Stops a removed member one election timeout after the new voters no longer need it. Meanwhile the member
-    /// refers its clients to the leader, and answers the client that asked for the removal.
+    /// Stops a removed member once the new voters no longer need it, after a delay of one election timeout. During the
+    /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);

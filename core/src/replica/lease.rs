@@ -1,5 +1,5 @@
 //! Leader leases: a leader answers reads alone for a bounded time after a phase 2 quorum acknowledged its heartbeat.
-//! Off by default, because nothing else here relies on clocks. Leases rely on the bound
+//! Leases are off by default, because they alone need clocks for safety. They rely on the bound
 //! [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
@@ -8,11 +8,12 @@
 //!    heartbeat. In that time it answers no other node's `Prepare`, supports no other node's pre-vote, and starts no
 //!    candidacy.
 //! 2. A member that has just started may have granted a lease before the restart, and does not know to whom. So it
-//!    promises no new view for the same duration after its start.
-//! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
-//!    answers reads alone for [`Lease::safe_duration`](crate::configuration::Lease::safe_duration),
-//!    measured on its own clock from when it *sent* the round. It records a read index, as for other leader reads, and
-//!    the read waits until that index is applied.
+//!    promises no new view until one lease duration has passed since its start.
+//! 3. A leader holds a lease once its window is open and a phase 2 quorum (counting the leader) has acknowledged a
+//!    heartbeat round. It then answers reads alone for
+//!    [`Lease::safe_duration`](crate::configuration::Lease::safe_duration), measured on its own clock from when it
+//!    *sent* the round. It records a read index, as for other leader reads, and the read waits until that index is
+//!    applied.
 //! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`super::transfer`]).
 //!
 //! # Why this is linearizable
@@ -59,9 +60,10 @@
 //!   reading may be ahead of the clock, by less than the transit time of a message.
 //!
 //! # What it costs
-//! After a leader dies, no other is elected before the dead leader's lease is over, nor within a lease's duration after
-//! the start of a member that the election needs. A leadership transfer has no additional cost: a member that misses
-//! the release answers the successor's repeated `Prepare` once its own grant is over.
+//! After a leader dies, no other is elected until the dead leader's lease is over. If an election needs a member that
+//! has just started, it also waits until that member has run for one lease duration. A leadership transfer has no
+//! additional cost, because the leader releases its leases. A member that misses the release answers the successor's
+//! repeated `Prepare` once its own grant is over.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -75,7 +77,7 @@ use alloc::collections::VecDeque;
 #[derive(Clone, Debug)]
 pub(super) struct Grants {
     /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
-    /// entered a new epoch, in which no earlier incarnation has granted anything.
+    /// entered a new epoch, because no earlier incarnation has granted anything in that epoch.
     started_at: Option<Time>,
     /// The sender of the last heartbeat received, and when it arrived.
     last: Option<(NodeId, Time)>,

@@ -8,18 +8,18 @@
 //! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes
 //! two steps, so that two sets of disks can never start under the same ids:
 //! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
-//! 2. A member is *complete*, and starts the protocol, once *every* member has reported that it has persisted the same
-//!    list and id, or once one complete member has sent `Hello`.
+//! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
+//!    `Hello` from a member that is already complete is also enough. A complete member starts the protocol.
 //!
 //! A bootstrapped disk never joins another cluster. Completeness need not be stored. Only a complete node makes a
-//! promise above [`View::ZERO`], so such a promise proves completeness after a restart. A node without one has not
-//! voted yet, and can safely repeat step 2.
+//! promise above [`View::ZERO`], so such a promise proves completeness after a restart. A node without such a promise
+//! has not voted yet, and can safely repeat step 2.
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
 //! a change lists. A disk of the same cluster without a vote is a *learner*: either a disk that was removed, or a new
-//! disk that has joined, under the id of a lost disk or any other id. A new disk that has joined knows the list and the
-//! cluster id of the bootstrap; an emptied directory does not. A learner follows the log and serves it
+//! disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an emptied directory, it
+//! knows the list of nonces and the cluster id from the bootstrap. A learner follows the log and serves it
 //! ([`super::learners`]). A link belongs to the disk that last sent `Hello` on it, and votes that arrive on the link
 //! count only if that disk has a vote.
 //!
@@ -32,7 +32,7 @@
 //! - *Each end* of a link decides by its own epoch which disks vote. If the epochs differ, the end that is behind
 //!   learns of a later view, and catches up before it votes again.
 //! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
-//!   ignored until the next handshake, but no vote is counted that was not sent.
+//!   ignored until the next handshake, but every vote that is counted was really sent.
 
 use super::{
     Replica,
@@ -99,7 +99,7 @@ struct Peer {
     /// The settings that the peer was started with, if it has reported them. They are kept when the member goes down,
     /// because that is when operators need them.
     launch: Option<Box<Launch>>,
-    /// The latest report of the disk on the link, and when it arrived.
+    /// The latest status report from the disk on the link, and when it arrived.
     status: Option<(Box<PeerStatus>, Time)>,
 }
 
@@ -218,7 +218,7 @@ impl Links {
         }
     }
 
-    /// The latest report of the disk on the link, and when it arrived.
+    /// The latest status report from the disk on the link, and when it arrived.
     pub(super) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
         let Peer { status, linked_disk, .. } = self.peer(id);
         status.as_ref().filter(|(status, _)| Some(status.disk) == *linked_disk).map(|(it, at)| (&**it, *at))
@@ -350,7 +350,7 @@ impl Links {
     /// The reason to refuse `hello`, if there is one.
     ///
     /// `level_min` is the level of the cluster, and `epoch` the current epoch. Another disk may take over a member's
-    /// link only if the voting disk has not been connected at any time after `absent_since`.
+    /// link only if the voting disk has been disconnected since `absent_since` or earlier.
     fn link_refusal(
         &self,
         from: NodeId,
@@ -420,8 +420,8 @@ impl Replica {
     /// Repeats `Hello` on links whose peer has not answered.
     pub(super) fn retry_hello(&mut self, turn: &mut Turn) {
         let silent = self.links.connected.difference(self.links.known());
-        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. A voter's votes reveal such a
-        // mistake. A learner sends none, so it repeats its `Hello` on every link.
+        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
+        // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
         let targets = if self.is_running() && self.links.votes() { silent } else { self.links.connected };
         if !targets.is_empty() {
             self.send_hello(turn, targets, true);
@@ -551,8 +551,8 @@ impl Replica {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
-        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a
-        // misconfiguration.
+        // vote. A node of another cluster cannot stop a node that has bootstrapped. Before the bootstrap, any refusal
+        // means a misconfiguration.
         let must_stop = match why {
             LinkRefusal::Incarnation => true,
             // If this disk has learned the bootstrap meanwhile, the refusal is void: it answers an earlier `Hello`.

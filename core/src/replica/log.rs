@@ -39,7 +39,8 @@ const LOST_RECORDS_MAX: u64 = 1 << 24;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGap(pub Index, pub Index);
 
-/// Checks the indexes that a disk claims to hold, before the log allocates an entry for each index between them.
+/// Checks the indexes that recovery has read from a disk. This check comes first, because the log also allocates an
+/// entry for each index in a gap.
 /// `indexes` is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
 /// `loss` says whether records were lost that recovery cannot identify.
 ///
@@ -73,7 +74,8 @@ pub struct LogEntry {
     pub committed: bool,
     /// A newer record of this index, of which only the header survived.
     pub unknown: Option<Box<Unknown>>,
-    /// Whether it is known that no newer record of this index was lost, even if the log as a whole is incomplete.
+    /// Whether the replica is sure that it has lost no newer record of this index. An entry can be certain even in an
+    /// incomplete log.
     pub certain: bool,
 }
 
@@ -90,8 +92,8 @@ pub struct Acceptance {
     pub needs_record: bool,
     /// Whether the acceptance replaced a lost record (an `unknown`).
     pub repaired: bool,
-    /// Whether the acceptance made the entry committed. That happens if this replica knew the batch to be committed,
-    /// and then lost the body of the batch's record.
+    /// Whether the acceptance made the entry committed. That happens if the acceptance replaces a lost record
+    /// whose header says that the batch is committed.
     pub committed: bool,
 }
 
@@ -174,7 +176,7 @@ impl Log {
         self.evicted.get(usize::try_from(index.0.checked_sub(self.first.0)?).ok()?)
     }
 
-    /// Drops the first batch in memory, which must be committed and stored at `location`.
+    /// Drops the oldest batch from memory. That batch must be committed, and stored on the disk at `location`.
     pub fn evict(&mut self, location: Location) {
         assert!(self.last_evicted() < self.commit_index, "only committed batches are evicted");
         let (view, batch) = self.entries.pop_front().and_then(|entry| entry.accepted).expect("the entry is committed");
@@ -184,7 +186,7 @@ impl Log {
         self.evicted.push_back(EvictedBatch { view, location });
     }
 
-    /// Bytes of all batches ever added. The difference of two readings is the growth between them.
+    /// Bytes of all batches ever added. A caller measures the log's growth by comparing this with an earlier value.
     pub fn bytes_added(&self) -> u64 {
         self.bytes_added
     }

@@ -116,7 +116,7 @@ use transfer::Handover;
 use turn::{Effect, Turn, WithheldEffects};
 use view_change::{Candidate, LeaderProgress, PreCandidate};
 
-/// The protocol state of one replica. The part that must be durable has been handed to the journal.
+/// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
 #[derive(Clone, Debug)]
 pub struct Replica {
     me: NodeId,
@@ -157,7 +157,7 @@ pub struct Replica {
     disconnected_at: Option<Time>,
     /// Until this time, bulk data from the followed leader counts as hearing from it.
     bulk_contact_until: Time,
-    /// Until this time, members may be silent because they execute a long batch.
+    /// Until this time, silence from other members is expected, because they may be executing a long batch.
     busy_until: Time,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
@@ -368,8 +368,8 @@ impl Replica {
         }
     }
 
-    /// Performs the effects that waited for records which are now durable: sends held messages, and counts or reports
-    /// this node's acceptances. Then ends the epoch, if that has become possible since the last call.
+    /// Performs the withheld effects whose records are now durable: sends held messages, and counts or reports this
+    /// node's acceptances. Then ends the epoch, if that has become possible since the last call.
     pub fn release(&mut self, turn: &mut Turn) {
         self.release_durable(turn);
         while self.end_epoch(turn) {
@@ -518,7 +518,7 @@ impl Replica {
         self.forwards.audit()
     }
 
-    /// Whether this node has queued, proposed or forwarded this write or session request, so an answer will follow.
+    /// Whether this node has queued, proposed or forwarded this write or session request. If so, an answer will follow.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
     }
@@ -679,7 +679,8 @@ impl Replica {
         }
     }
 
-    /// Refuses every client and peer that waits for a leader's answer, whether from this node or through it.
+    /// Refuses every client and peer that waits for this node, either to answer as the leader or to relay the leader's
+    /// answer.
     fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_all(turn, &self.options, leader);

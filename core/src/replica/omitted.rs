@@ -8,8 +8,8 @@
 //! # Why it is safe
 //! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the promises of
 //! the present candidacy have decided. So it may come from any member, view or time. If the members that hold the batch
-//! fail, the candidate does not lead, and the next candidacy decides from other promises. A crash loses the batches and
-//! nothing else.
+//! fail, the candidate does not lead, and the next candidacy decides from other promises. If the candidate crashes, it
+//! loses only the fetched batches.
 
 use super::{Replica, Role, commit::next_after, eviction::BatchRequest, turn::Turn, view_change::Candidate};
 use crate::{
@@ -55,9 +55,9 @@ impl Replica {
         }
     }
 
-    /// Asks one member for missing batches. The member is a holder of the first missing batch: the next such holder
-    /// after `last_asked`. Of the first `promise_entries` missing batches, the request names those that this member
-    /// holds.
+    /// Asks one peer for missing batches. Among the peers that hold the first missing batch, it picks the next one
+    /// after `last_asked`. The request lists the first `promise_entries` missing batches, except those that the peer
+    /// does not hold.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
@@ -71,8 +71,8 @@ impl Replica {
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }
 
-    /// Retries a request whose answer is lost. Until the retry is due, an empty request shows all members that this
-    /// candidate is alive.
+    /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
+    /// request, to show that it is alive.
     pub(super) fn retry_omitted(&mut self, turn: &mut Turn) {
         let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role
         else {

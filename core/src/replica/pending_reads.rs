@@ -5,8 +5,9 @@
 //! ```
 //!
 //! Only one request to peers is in flight. It serves all reads that arrived before it was sent. Later reads wait for
-//! the next request: they may have to see writes that happened after the peers answered (H14). An answer is matched to
-//! its request by a number that is unique within this incarnation, and by `Q`, the caller's own data about the request.
+//! the next request: they may have to see writes that happened after the peers answered (H14). Each request has a
+//! number that is unique within this incarnation, and a value of type `Q` that the queue's owner chooses. The owner
+//! uses both to match an answer to its request.
 
 use super::reads::Read;
 use crate::{

@@ -5,14 +5,14 @@
 //!
 //! # Index exclusivity
 //! With this setting no index ever carries two different client batches. The *recovered range* is the indexes that a
-//! new leader proposes again after phase 1. Above that range an earlier leader may have proposed up to W batches that
-//! no phase 1 quorum has seen. So a new leader first proposes W no-ops there, as ordinary proposals that obey the
-//! window (H9).
+//! new leader proposes again after phase 1. Above that range, an earlier leader may have proposed up to W batches that
+//! the new leader did not see in phase 1. So a new leader first proposes W no-ops there, as ordinary proposals that
+//! obey the window (H9).
 //!
 //! W no-ops are enough only if the earlier leader advanced its window solely on commits of its own view, because the
 //! new leader's phase 1 quorum has seen those commits. So a leader steps down if it fetches a committed entry above its
-//! recovered range: a later view may have committed that entry, even if the entry equals a no-op that this leader has
-//! proposed there.
+//! recovered range: a later view may have committed that entry. This rule applies even if the entry equals a no-op that
+//! this leader has proposed there.
 
 use super::{
     Replica, Role,
@@ -201,7 +201,7 @@ impl Replica {
         self.role.leader_mut().start_batch = Some(start);
     }
 
-    /// Whether the recovered range is committed, and also the batch that starts a restored cluster, if there is one.
+    /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
         let has_recovered = |leader: &Leader| {

@@ -2,8 +2,8 @@
 //! Ailijiang and Demirbas 2019).
 //!
 //! The replica that serves the read asks every member for its highest index, and waits for answers from a phase 1
-//! quorum. Then it waits until everything up to the highest answer is executed here, and evaluates the read once, on
-//! its own state.
+//! quorum. Then it waits until everything up to the highest reported index is executed here, and evaluates the read
+//! once, on its own state.
 //!
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
@@ -11,14 +11,15 @@
 //! both had accepted the batch before being asked. That member never answers with an index below the batch's:
 //! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
-//! - A request starts after all of its reads have arrived, and answers carry the request's number and the incarnation,
-//!   so no answer to an earlier request is counted (H14). A request may be sent several times; any copy may be
-//!   answered.
+//! - A request (`HighWaterAsk`) serves only reads that arrived before it was first sent. Answers carry the request's
+//!   number and the asker's incarnation, so no answer to an earlier request is counted (H14). A request may be sent
+//!   several times; any copy may be answered.
 //! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
 //!
 //! So everything that such a read must see is executed before it is evaluated. Only chosen batches are executed, so
-//! these reads agree with each other and with reads at the leader. An answer is only an upper bound, so it need not
-//! wait for the disk. If an answer includes an acceptance that a crash then loses, the read only waits longer.
+//! these reads agree with each other and with reads at the leader. An answer is only an upper bound, so a member may
+//! answer before its disk has synced. If an answer includes an acceptance that a crash then loses, the read only waits
+//! longer.
 //!
 //! # Why it is live
 //! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later

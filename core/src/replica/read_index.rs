@@ -28,9 +28,9 @@
 //! chosen.
 //!
 //! # What it costs
-//! The leader keeps only the newest request of each member. The usual limit on waiting reads applies. A read confirmed
-//! by the leader's lease still waits at the follower until the next batch or heartbeat tells the follower what is
-//! committed.
+//! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
+//! A read confirmed by the leader's lease still waits at the follower until the next batch or heartbeat tells the
+//! follower what is committed.
 
 use super::{
     Replica, Role,
@@ -49,7 +49,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
-    /// This replica's pending reads. Their request is stored with the id of the leader that was asked.
+    /// This replica's pending reads. The `NodeId` is the leader that was asked for their read index.
     pub(super) reads: PendingReads<NodeId>,
     /// At a leader: the newest request of each follower.
     follower_requests: BTreeMap<NodeId, FollowerRequest>,
@@ -107,7 +107,7 @@ impl ReadIndexRequests {
         self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
 
-    /// Whether requests are waiting for a heartbeat round, and none of them belongs to a round in progress.
+    /// Whether a new heartbeat round is needed: there are requests, and no round has started for any of them.
     pub(super) fn wants_round(&self) -> bool {
         !self.follower_requests.is_empty()
             && self.follower_requests.values().all(|request| request.confirmation.is_none())

@@ -5,10 +5,10 @@
 //! once. The index is the commit index if the leader counts all acceptances itself. With delegates it is the highest
 //! proposed index, because a delegate may know that a write is chosen, and answer it, before the leader knows.
 //!
-//! Why that is linearizable: every write answered before the read arrived was proposed by this view or lies in its
-//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No higher view
-//! can have done so: that view's phase 1 quorum would intersect the quorum that acknowledged the round. A member of
-//! both quorums acknowledged the round after the read arrived, and had promised nothing higher by then.
+//! Why that is linearizable: no higher view had completed phase 1 when the read arrived. The phase 1 quorum of such a
+//! view would share a member with the quorum that acknowledged the round. But that member acknowledged the round after
+//! the read arrived, and had promised nothing higher by then. So every write answered before the read arrived was
+//! proposed in this view or lies in its recovered range, and is not above the read's index.
 //!
 //! Reads may share a round that has not been sent yet, never one in progress (H14). Rounds are numbered within a view,
 //! and a view is led in one incarnation only. So an acknowledgement meant for an earlier incarnation never counts.
@@ -21,9 +21,8 @@
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
 //!
-//! A slow disk must not count as stalled. So the larger a write is, the more time the disk gets to finish it before the
-//! disk counts as stalled. Until then, the leader steps down only if the other members' disks are an election timeout
-//! ahead of its own disk.
+//! A slow disk must not count as stalled. So the time allowed for a write grows with its size. Within that time, the
+//! leader steps down only if the other members' disks are an election timeout ahead of its own disk.
 
 use super::{
     Replica, Role,
@@ -382,7 +381,7 @@ impl Replica {
 
     /// Whether this leader's disk has not answered for an election timeout, and every entry of the pending disk write
     /// was already committed an election timeout ago. Then the other members' disks are faster, whatever the size of
-    /// the write. If only some of those entries were committed, that proves nothing, because members group their
+    /// the write. It is not enough that some of those entries were committed, because members group their
     /// records into writes differently.
     fn is_disk_lagging(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };

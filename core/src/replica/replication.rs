@@ -14,10 +14,11 @@
 //! protocol. Any other member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of
 //! the batch, so the batch is sent again only if it was lost.
 //!
-//! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
-//! retransmission with each heartbeat. The follower's answer to that retransmission opens the send window again. So the
-//! leader's queue for this follower stays short, and the follower can vote soon if it is needed. It fetches the batches
-//! that were chosen without it.
+//! # Slow followers
+//! The leader skips a follower that is behind the quorum and has a full [send window](crate::send_window). Such a
+//! follower gets only one retransmission per heartbeat interval, and its answer opens the send window again. So the
+//! leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The follower
+//! fetches the batches that were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates, and how the leader
 //! picks one.
@@ -151,7 +152,7 @@ impl Replica {
     }
 
     /// Returns two subsets of `acceptors`. Members of the first have room for the batch in their send window, and the
-    /// batch now counts as in flight to them. Members of the second have no room, but are due for a retransmission.
+    /// batch now counts as in flight to them. Members of the second are skipped, but are due for a retransmission.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, .. } = self.options;
@@ -396,7 +397,7 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.log.base() {
-            // The index is committed, and this may be the only replica left that can tell the sender.
+            // The index is already committed. Perhaps only this replica can still tell the leader, so offer a snapshot.
             self.observe_view(turn, from, view);
             self.offer_snapshot(turn, view.node);
             return turn.ignore(Ignored::Duplicate);
@@ -426,9 +427,9 @@ impl Replica {
             Err(diverged) if coordinator == self.me && view.node == self.me => {
                 return self.stop_on_divergence(diverged);
             }
-            // A peer's proposal is not a commit, so it may contradict the log, even if this replica is the peer's
-            // delegate. In that case a later view has overtaken the peer, and this replica has fetched that view's
-            // committed batch.
+            // A peer's proposal may contradict the log: a later view has overtaken the peer, and this replica has
+            // fetched that view's committed batch. That is no divergence, because a proposal is not a commit. The same
+            // holds if this replica is the peer's delegate.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {

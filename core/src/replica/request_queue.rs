@@ -1,22 +1,23 @@
 //! The leader's request queue: the leader cuts batches from its [backlog](super::admission), and routes the results
 //! back.
 //!
-//! Requests queue up during one iteration of the driver's loop, and while the window of indexes or the send window of
-//! bytes is full. They also queue while the last batch is being synced to the leader's own disk: proposing them earlier
-//! would not make them durable any sooner. Finally, they wait for the adaptive batching delay ([`BatchDelay`]). So
-//! batches grow with the load, and an idle leader proposes at once.
+//! Requests queue up during one iteration of the driver's loop, and while the window (of indexes) or the send window
+//! (of bytes) is full. They also queue while the last batch is being synced to the leader's own disk: proposing them
+//! earlier would not make them durable any sooner. Finally, they wait for the adaptive batching delay ([`BatchDelay`]).
+//! So batches grow with the load, and an idle leader proposes at once.
 //!
 //! A batch stays in the send window until it is executed and durable here. So the send window adapts to whichever is
 //! slowest: the quorum, the processor or this disk.
 //!
 //! # One copy in the log
-//! If a repeated write is already queued or proposed, it is not queued again: the new attempt replaces the old one,
-//! whose outcome is then unknown. Both attempts must come from the same user. The owner of a session is checked only
-//! for the copy in the log, so without this rule another user's attempt would get the owner's reply.
+//! If a write is retried while it is still queued or proposed, it is not queued again. The new attempt replaces the old
+//! one, whose outcome is then unknown. This happens only if both attempts come from the same user, because only the
+//! copy in the log is checked against the session's owner. Otherwise another user could get the owner's reply.
 //!
 //! The retry of a large write that was executed already is proposed without its payload, only to fetch the reply that
-//! the session has kept. That is safe because a session never treats an executed sequence number as new. Both measures
-//! only save bytes: sessions alone make a write take effect once.
+//! the session has kept. That is safe because a session never treats an executed sequence number as new.
+//!
+//! Both measures merely save bytes. Even without them, sessions ensure that a write takes effect only once.
 
 use super::{
     admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, refuse},
@@ -356,11 +357,12 @@ impl RequestQueue {
     }
 }
 
-/// Whether a forwarded command must not travel through a delegate. A follower that executes a command before it learns
-/// the command's index cannot answer its client. If the path through a delegate is faster than the leader's link to
-/// that follower, that happens to every attempt. So for the retry of an executed write, the leader first reports the
-/// index and then sends the `Accept` itself. The leader does the same for all session management commands, because it
-/// cannot recognise their retries.
+/// Whether the follower that forwarded a command must learn the command's index before it gets the `Accept`.
+///
+/// A follower that executes a command before it learns the index cannot answer its client. If the path through a
+/// delegate is faster than the leader's link to that follower, every attempt fails in this way. So for the retry of an
+/// executed write, the leader first reports the index and then sends the `Accept` itself. The leader does the same for
+/// all session management commands, because it cannot recognise their retries.
 fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
     match command {
         Command::Request { session, sequence, .. } => has_executed(*session, *sequence),

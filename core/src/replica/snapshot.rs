@@ -16,11 +16,11 @@
 //! and it keeps the log entries above the snapshot. A crash before that step leaves a file that is never read; after a
 //! later crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
-//! A snapshot does not contain the batches that it covers, so a leader cannot tell whether they are the leader's own
-//! proposals. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a snapshot
-//! only after a proposal at a covered index has timed out. For a candidate, installing is one more way to learn the
-//! commit index. A member's promise omits the member's acceptances up to its log's *base*, the last compacted index. So
-//! the candidate must learn every committed index up to that base (H6).
+//! A snapshot does not contain the batches that it covers, so a leader cannot tell whether those batches are the ones
+//! that it proposed. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a
+//! snapshot only after a proposal at a covered index has timed out. For a candidate, installing is one more way to
+//! learn the commit index. A member's promise omits the member's acceptances up to its log's *base*, the last compacted
+//! index. So the candidate must learn every committed index up to that base (H6).
 //!
 //! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether the message carries
 //! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
@@ -73,7 +73,7 @@ pub(super) struct Snapshots {
     pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     requested_index: Index,
-    /// The value of `Log::bytes_added` when the latest snapshot began.
+    /// The value of `Log::bytes_added` when the latest snapshot began, whether or not that snapshot is durable yet.
     bytes_added_at_latest: u64,
     /// The value of `Log::bytes_added` when the latest durable snapshot began.
     bytes_added_at_durable: u64,
@@ -125,7 +125,7 @@ impl Replica {
         self.snapshots.has_lost_state = true;
     }
 
-    /// Whether a snapshot with the missing entries is arriving, so that they need not be fetched.
+    /// Whether a snapshot is arriving. If so, the missing entries need not be fetched.
     pub(super) fn is_snapshot_arriving(&self) -> bool {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| receiving.stalls < STALLS_MAX)
     }
@@ -140,7 +140,8 @@ impl Replica {
             return;
         }
         if let Some(receiving) = &mut self.snapshots.receiving {
-            // If a received block is still being written, this disk causes the delay, not the sender.
+            // Only an unanswered request counts as a stall. While a received block is still being written, the local
+            // disk causes the delay, not the sender.
             if receiving.is_requested {
                 (receiving.stalls, receiving.requested_at) = (receiving.stalls.saturating_add(1), turn.now);
                 let (seal, next) = (receiving.seal, receiving.next);
@@ -262,7 +263,7 @@ impl Replica {
         self.snapshots.pending_events.pop_front()
     }
 
-    /// The received snapshot, if every block is durable, so that it can be sealed.
+    /// The received snapshot, once every block is durable. The snapshot can then be sealed.
     pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotSeal> {
         let receiving = self.snapshots.receiving.as_ref()?;
         let is_complete = receiving.next == receiving.seal.blocks() && turn.journal.wants_block();
@@ -361,7 +362,7 @@ impl Replica {
         }
     }
 
-    /// Records that a snapshot is needed that covers at least the index `above`.
+    /// Records the need for a snapshot whose index is `above` or higher.
     pub fn request_snapshot(&mut self, above: Index) {
         self.snapshots.requested_index = self.snapshots.requested_index.max(above);
     }
@@ -405,7 +406,8 @@ impl Replica {
             && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
         let (growth_threshold, log_growth) =
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
-        // While the state grows, the next snapshot is larger than the last one, and most of the log is live data.
+        // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
+        // and frees little space, because most of the log is live data.
         let next_length = snapshot_bytes.max(state_bytes);
         let by_growth = growth_threshold > 0
             && log_growth >= growth_threshold.max(snapshot_bytes)
@@ -425,8 +427,8 @@ impl Replica {
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
     ///
     /// The snapshot is deferred longest while a peer is down or catching up. A snapshot removes the evicted batches,
-    /// and without them the peer would need the whole state. Otherwise the thresholds are staggered, so that members do
-    /// not all write at once.
+    /// and without them the peer would need the whole state. If no peer is behind, each member has a different
+    /// threshold, so that the members do not all write at once.
     fn deferred_growth(&self, now: Time, length: u64) -> u64 {
         let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
             || self.is_recent(self.snapshots.evicted_served_at, now);

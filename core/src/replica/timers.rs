@@ -12,7 +12,8 @@ use core::ops::{Index, IndexMut};
 pub(super) enum Timer {
     /// Retries unanswered requests.
     Retry,
-    /// Resends a batch to more peers if it was sent to a delegate or to only a quorum, and is not chosen in time.
+    /// Resends an overdue batch to more peers. The batch went only to a delegate or a quorum, and was not chosen in
+    /// time.
     Overdue,
     /// Sends the leader's next heartbeat.
     Heartbeat,

@@ -13,11 +13,11 @@
 //! election timeout, the followers time out and elect another leader as usual.
 //!
 //! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
-//! resumes. That is safe because the leader has given up nothing by then: it asks the successor in the same step in
+//! resumes. That is safe because the leader has given up nothing by then: it sends `Transfer` in the same step in
 //! which it stops leading, never before. Until then it keeps its view, its window, its followers and its lease, and has
 //! only paused. Once it has stopped, it never leads that view again.
 //!
-//! A leader that has to move to a higher view meanwhile aborts the requested transfer, and reports that to the client.
+//! If the leader has to move to a higher view during a requested transfer, it aborts the transfer and tells the client.
 //!
 //! A follower that has granted a lease cannot promise the successor's view while that grant lasts ([`super::lease`]). A
 //! leader does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
@@ -117,8 +117,8 @@ impl Replica {
         }
     }
 
-    /// Advances a transfer whose cause is not a shutdown: a client's request, or the removal of this leader. If the
-    /// proposals are not executed in time, this node resumes leading.
+    /// Advances a transfer that was caused by a client's request or by the removal of this leader, not by a shutdown.
+    /// If the proposals are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
         if let Some(Handover { view, .. }) = self.handover {
@@ -163,8 +163,9 @@ impl Replica {
         }
     }
 
-    /// Stops leading and asks the successor, once every proposal is executed and answered. Returns whether this node
-    /// has nothing left to do, because it has heard from another leader or the transfer has timed out.
+    /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and answered. Returns
+    /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
+    /// out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
         let Some(Handover { view, until, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role

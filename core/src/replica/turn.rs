@@ -39,7 +39,7 @@ impl Turn<'_> {
         self.note(Note::Ignored(why));
     }
 
-    /// Returns `is_reached`, and reports the limit if it is reached.
+    /// If `is_reached` is true, reports that `limit` was reached. Returns `is_reached`.
     #[inline(always)]
     pub(crate) fn at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
         if is_reached {
@@ -79,11 +79,11 @@ pub enum Effect {
         /// The replica that runs phase 2: the leader or its delegate.
         coordinator: NodeId,
     },
-    /// Ask peers to promise this node's own view.
+    /// Ask peers for promises for the view in which this node is a candidate.
     Candidacy { view: View },
     /// The bootstrap of the cluster is durable on this disk.
     Bootstrapped,
-    /// Everything that the epoch has decided is durable on this disk, and recorded as committed.
+    /// Everything that was decided in the epoch is durable on this disk, and recorded as committed.
     EpochEnded,
     /// The next epoch is durable on this disk.
     EpochEntered,

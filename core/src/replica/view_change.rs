@@ -27,8 +27,8 @@
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
-//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader stays as
-//! long as no phase 1 quorum counts it as missing, and a follower that hears from it again resumes following it.
+//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
+//! in place until a phase 1 quorum counts it as missing. A follower that hears from it again resumes following it.
 //!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
@@ -51,7 +51,7 @@
 //!   follower knows no leader, an election timeout must have passed since its last promise, so that a running candidate
 //!   is left alone.
 //! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
-//!   does not count it so, unless that member too got a suggestion while the leader was silent. So even many clients
+//!   counts it as missing only if that member too got a suggestion while the leader was silent. So even many clients
 //!   cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random
 //!   part of the election timeout, or most of the whole timeout if clients try all members.
 //! - Only a follower acts on a suggestion, and then stays a pre-candidate until it hears a leader or its own timer
@@ -93,7 +93,7 @@ const MISSED_HEARTBEATS: u64 = 3;
 /// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
 
-/// Maximum number of recovered batches in flight until a phase 2 quorum is known to follow the leader.
+/// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
 const UNFOLLOWED_WINDOW: u64 = 16;
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
@@ -114,7 +114,7 @@ pub(super) struct LeaderProgress {
     /// When the batch with the view and index in `next` began to wait for its commit. If there is no such batch, this
     /// is the time of the last heartbeat.
     since: Time,
-    /// Whether this follower has stopped acknowledging heartbeats, and so renewing the leader's lease.
+    /// Whether this follower has stopped acknowledging heartbeats. It then no longer renews the leader's lease.
     has_stopped_renewing: bool,
     /// Whether the stalled leader has retransmitted that batch although this follower had reported its acceptance.
     was_retransmitted: bool,
@@ -235,7 +235,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if self.followed_leader == Some(from) {
-            // The sender no longer leads, so its bulk data no longer shows that this node has a live leader.
+            // The sender no longer leads, so bulk data from it no longer counts as contact with a leader.
             self.bulk_contact_until = Time::ZERO;
         }
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
@@ -442,7 +442,7 @@ impl Replica {
         answer.covered = promise.to;
         answer.end = answer.end.max(promise.end);
         answer.commit_index = answer.commit_index.max(promise.commit_index);
-        answer.compacted_below = answer.compacted_below.max(promise.compacted_below);
+        answer.compacted_through = answer.compacted_through.max(promise.compacted_through);
         answer.loss |= promise.loss;
         answer.entries.extend(promise.entries.into_iter().map(|entry| (entry.index, entry)));
         answer.complete = answer.covered >= answer.end;
@@ -491,7 +491,7 @@ impl Replica {
             match decide(index, quorums, required, known_chosen, &answers, self.fetched_batches.get(&index)) {
                 Decision::Wait => return,
                 Decision::Install(node) => {
-                    self.commits.note_chosen(answers[&node].compacted_below);
+                    self.commits.note_chosen(answers[&node].compacted_through);
                     return self.fetch_if_missing(turn, node);
                 }
                 Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
@@ -514,7 +514,7 @@ impl Replica {
         Answer {
             covered: end,
             end,
-            compacted_below: self.log.base(),
+            compacted_through: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
             loss: self.incomplete_log.is_some(),
             has_lost_state: self.has_lost_state(),
@@ -539,7 +539,7 @@ impl Replica {
     /// j - W are committed (H9).
     pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
-        // Takes the plan out, so that a nested call of this function does nothing.
+        // The plan is moved out of `leader`, so that a nested call of this function does nothing.
         let mut plan = mem::take(&mut leader.recovery_plan);
         while self.window_has_room()
             && !self.awaits_followers(turn.now)
@@ -613,7 +613,7 @@ impl Replica {
         let end = self.log.last().next().max(from);
         let mut entries = Vec::new();
         let (mut bytes, limits) = (0, &self.options.limits);
-        // Older indexes are covered by `compacted_below`.
+        // Older indexes are covered by `compacted_through`.
         let mut to = from.max(self.log.first_reported()).min(end);
         while to < end && entries.len() < limits.promise_entries {
             if let Some(mut entry) = self.log.promise_entry(to) {
@@ -630,7 +630,7 @@ impl Replica {
             from,
             to,
             end,
-            compacted_below: self.log.base(),
+            compacted_through: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
             loss: self.incomplete_log.is_some(),
             entries,
@@ -662,8 +662,8 @@ impl Replica {
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
     /// timeout. It does so only if a phase 2 quorum has recently acknowledged its heartbeats. A leader that was elected
-    /// by late promises has already lost its followers, so it must not move. Without this condition two leaders would
-    /// depose each other for ever.
+    /// by delayed promises may already have lost its followers, and then must not move. Without this condition two
+    /// leaders would depose each other for ever.
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };

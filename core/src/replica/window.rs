@@ -48,7 +48,7 @@ impl ResentCopies {
 }
 
 impl Slot {
-    /// Whether the proposal was sent only once, to the members asked first.
+    /// Whether the proposal was sent only once: it was not retransmitted, and no delegate took too long.
     pub fn is_first_try(&self) -> bool {
         self.resent == 0 && self.late_delegates == NodeSet::EMPTY
     }

@@ -47,7 +47,8 @@ pub const PREFETCH_MAX: usize = 32;
 /// of this size without an allocation.
 pub const BRIEF_REPLY_MAX: usize = 38;
 
-/// The place in the log, the time and the caller of a request's execution. They are the same on every replica.
+/// The context in which a request executes: its place in the log, the time and the caller. The context is the same on
+/// every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyContext<'a> {
     /// The index of the request's batch.
@@ -56,7 +57,7 @@ pub struct ApplyContext<'a> {
     pub position: u32,
     /// Log time. It never goes back, and outruns real time by no more than the drift of the leaders' clocks.
     pub log_time: Time,
-    /// The sender of the request, which has passed [`Service::authorize`].
+    /// The sender of the request. [`Service::authorize`] has already accepted the request from this sender.
     pub caller: CallerRef<'a>,
 }
 
@@ -236,7 +237,7 @@ count_methods! {
             Ok(())
         }
 
-        /// Checks that `caller` may perform `action`. Called on the state that executes a write or answers a read, and
+        /// Checks that `caller` may perform `action`. Called just before a write is executed or a read is answered, and
         /// before each response to a watch. For a write, all replicas must make the same decision.
         fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
             Ok(())
@@ -263,12 +264,13 @@ count_methods! {
             None
         }
 
-        /// Names a refused action in the audit log, briefly and without a secret. Its bytes may be malformed.
+        /// A short description of a refused action, for the audit log. Must not contain secrets. The action's bytes may
+        /// be malformed.
         fn summarize(&self, _action: Action<'_>) -> String {
             "a request".to_string()
         }
 
-        /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
+        /// Whether a write prevents an expiry, as the refresh of a lease does. Such a write has priority under
         /// overload.
         fn is_urgent(&self, _request: &[u8]) -> bool {
             false
@@ -319,8 +321,8 @@ count_methods! {
             self.oldest()
         }
 
-        /// Passes each key that has changed at revision `from` or later to `visit`, with the revision of the change, in
-        /// order. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once its work budget is
+        /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision and its
+        /// key. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once its work budget is
         /// spent. Returns the revision to resume at: above [`Service::revision`] if no change is left.
         fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
             from.max(self.revision().next())

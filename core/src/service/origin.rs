@@ -34,7 +34,7 @@ pub enum RestoredLeases {
     Drop,
 }
 
-/// The initial state of a cluster. It is part of the replicated state.
+/// Where the initial state of a cluster came from. The origin is part of the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
     /// An empty state.

@@ -4,10 +4,11 @@
 //! ```text
 //! stream   part, part, part, ...                     cut into blocks of a fixed size
 //! part     a 4-byte length, then that many bytes
-//! first    the head: index, log time, the configuration at that index, and the next configuration if it is already
-//!          logged; each with its voting disks and member addresses, if a configuration change has specified them
-//! then     sessions with their replies, then the service's own parts
 //! ```
+//! The first part is the *head*: the index, the log time, the configuration at that index, and the next configuration
+//! if it is already logged. Each configuration includes its voting disks and member addresses, if a configuration
+//! change has specified them. The head is followed by the sessions with their replies, and then by the service's parts.
+//!
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another.
 //!
@@ -98,7 +99,7 @@ pub struct Snapshotter {
     has_ended: bool,
 }
 
-/// The error for a snapshot that no replica can have produced.
+/// The error for an invalid snapshot: it is malformed or incomplete, or its index or hash is not the expected one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotError;
 

@@ -375,7 +375,7 @@ fn reserve_payload(buffer: &mut Vec<u8>, more: usize, total: usize) {
     }
 }
 
-/// An arena for small payloads of many links: a small request costs no allocation, and payloads written together lie
+/// An arena for small payloads, shared by many links. A small request needs no allocation, and consecutive payloads lie
 /// close together. A large payload gets its own allocation, so that a batch in the log keeps no other memory alive.
 #[derive(Debug, Default)]
 pub struct SmallPayloads {

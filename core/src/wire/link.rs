@@ -7,8 +7,8 @@
 //!
 //! A piece has this layout:
 //! ```text
-//! byte  0     b6, in place of the first byte of a frame
-//!       1     flags: 1 acknowledge this piece, 2 more bulk data waits at the sender, 4 this is an ack
+//! byte  0     0xb6, which distinguishes a piece from a control frame
+//!       1     flags: 1 = asks for an ack, 2 = more bulk data waits at the sender, 4 = is an ack
 //!       2..6  length, little-endian; zero in an ack
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
@@ -32,7 +32,7 @@ const PIECE_HEAD_LEN: usize = 6;
 /// The answer to a piece that asks for an ack. It goes to the socket at once.
 pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
-/// The maximum size of a piece, and the maximum bytes between two acks.
+/// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes without asking.
 const PIECE_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
@@ -65,8 +65,8 @@ pub struct Piece<T> {
     /// Whether it completes the frame.
     pub is_last: bool,
     pub wants_ack: bool,
-    /// Whether more bulk data waits, so that control messages may overtake it. The receiver reports such a piece as
-    /// [`Input::Transferring`](crate::interface::Input::Transferring).
+    /// Whether more bulk data waits at the sender. Control messages may overtake that data. The receiver reports a
+    /// piece with this flag as [`Input::Transferring`](crate::interface::Input::Transferring).
     pub has_backlog: bool,
 }
 
@@ -145,7 +145,7 @@ impl<T: Clone> Outbox<T> {
         self.window.share(now);
     }
 
-    /// Handles an ack. Returns whether further bulk data is in flight, which the driver reports as
+    /// Handles an ack. Returns whether bulk data is still queued or in flight, which the driver reports as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
     pub fn on_ack(&mut self, now: Time) -> bool {
         if let Some(oldest_flight) = self.window.oldest() {

@@ -4,7 +4,7 @@
 //! payload area. All integers of the head are little-endian:
 //!
 //! ```text
-//! byte  0      b5, so that other protocols, such as HTTP, are refused at the first byte
+//! byte  0      0xb5, so that other protocols, such as HTTP, are refused at the first byte
 //!       1      version of this layout
 //!       2      kind: 1 peer message, 2 client request, 3 client response
 //!       3      zero
@@ -22,7 +22,7 @@
 //! sent payloads are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
 //!
 //! Every error closes the link. A frame that cannot be decoded is not skipped: versions are negotiated by `Hello`, so
-//! such a frame means a broken sender. New variants are only added at the end of a message enum.
+//! only a broken sender produces such a frame. New variants are only added at the end of a message enum.
 //!
 //! Deliberately left out: compression, encryption (a driver may run the link over TLS), and resynchronisation after
 //! damage (the link is reopened instead). Between members, frames with bulk data travel in pieces: see [`Outbox`].

@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// A message that can be sent in a frame.
 pub trait Framed: Sized {
     const KIND: Kind;
-    /// The default limit for one frame in bytes, including the head.
+    /// The default limit for one frame in bytes, including the fixed-size head at its start.
     const FRAME_MAX: usize;
     /// The limit for a header in bytes. A header has its own limit because it takes more memory once it is decoded.
     const HEADER_MAX: usize;
@@ -97,8 +97,8 @@ impl Framed for ClientResponse {
     }
 }
 
-/// Passes `bytes` to the callback `payload`, and returns their length. A truncated length is never sent: the encoder
-/// refuses frames whose lengths exceed 32 bits.
+/// Passes `bytes` to the callback `payload`, and returns their length. The cast to `u32` is harmless: the encoder
+/// refuses frames whose lengths do not fit in 32 bits.
 fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
     payload(bytes);
     Ok(bytes.len() as u32)
@@ -187,7 +187,7 @@ fn try_map_batches<'m, P, Q, E>(
 
 impl<P> Promise<P> {
     fn try_map_payloads<'m, Q, E>(&'m self, convert: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Promise<Q>, E> {
-        let Promise { view, from, to, end, compacted_below, commit_index, loss, ref entries } = *self;
+        let Promise { view, from, to, end, compacted_through, commit_index, loss, ref entries } = *self;
         let mut converted = Vec::with_capacity(entries.len());
         for &PromiseEntry { index, ref accepted, omitted, committed, unknown, certain } in entries {
             let accepted = match accepted {
@@ -196,7 +196,7 @@ impl<P> Promise<P> {
             };
             converted.push(PromiseEntry { index, accepted, omitted, committed, unknown, certain });
         }
-        Ok(Promise { view, from, to, end, compacted_below, commit_index, loss, entries: converted })
+        Ok(Promise { view, from, to, end, compacted_through, commit_index, loss, entries: converted })
     }
 }
 

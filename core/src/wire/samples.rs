@@ -42,7 +42,7 @@ fn promise() -> Promise {
         from: Index(5),
         to: Index(9),
         end: Index(12),
-        compacted_below: Index(2),
+        compacted_through: Index(2),
         commit_index: Index(4),
         loss: true,
         entries: vec![

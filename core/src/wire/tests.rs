@@ -74,8 +74,8 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
     }
 }
 
-/// Checks that the samples include every variant: the next higher variant number must not decode. That number is
-/// followed by zeros, which are a valid encoding of any field. In the header, the variant number follows `prefix`.
+/// Checks that the samples include every variant: the number after the highest sampled variant must not decode. The
+/// forged header consists of `prefix`, that number, and zeros, which are a valid encoding of any field.
 fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
@@ -135,8 +135,8 @@ fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
     check_damage(&responses());
 }
 
-/// Forges headers with valid checksums. A header that is cut short or extended must be refused, and no changed byte may
-/// cause a panic.
+/// Forges headers with valid checksums. A header that is cut short or extended must be refused, and changing a byte
+/// must never cause a panic.
 fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);

@@ -1,7 +1,7 @@
 //! Requests and replies for managing users, roles and tokens. Follows etcd's RBAC model.
 //!
-//! The store never sees a password or a token, only their hashes. All three enums are persisted, so add new variants
-//! only at the end.
+//! The store never sees a password or a token, only their hashes. The enums in this file are serialized by variant
+//! number, so add new variants only at the end.
 
 use crate::codec::{Codec, Cursor, push_bytes};
 use alloc::{string::String, vec::Vec};
@@ -12,7 +12,7 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The user that must exist while authentication is on, and the role that may do everything.
+/// The name of both a user and a role. The user must exist while authentication is on. The role may do everything.
 pub const ROOT: &str = "root";
 /// Built-in roles. The `ios:` prefix keeps scripts written for etcd from granting one by accident.
 pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
@@ -24,13 +24,13 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
 /// A token expires this long after it was issued or renewed, in log time. [`AuthRequest::SetTokenTtl`] overrides this
 /// default.
 pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
-/// In an idle cluster, log time advances in steps. With a lifetime below this range, a token could expire before a
-/// member can renew it.
+/// The allowed lifetimes of a token. With a shorter one, a token could expire before a member can renew it, because log
+/// time advances in steps while the cluster is idle.
 pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
 /// The reason that a member gives for refusing an auth request while other members may run an older version.
 pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
-/// Maximum number of users, and separately of roles.
+/// Maximum number of users. The same limit applies to roles, and to quotas.
 pub(crate) const NAMES_MAX: usize = 4096;
 pub(crate) const ROLES_OF_USER_MAX: usize = 64;
 pub(crate) const PERMISSIONS_OF_ROLE_MAX: usize = 1000;
@@ -133,7 +133,8 @@ pub enum AuthRequest<'a> {
     PasswordOf {
         name: &'a str,
     },
-    /// Fails unless the user's password still has the `version` that was verified.
+    /// Stores a new token. `version` is the version of the password that the member has verified. The request fails if
+    /// the password has changed since then.
     IssueToken {
         name: &'a str,
         version: u64,
@@ -201,7 +202,8 @@ pub enum AuthReply {
     },
     /// Members that have applied this index know the token.
     Issued(Index),
-    /// The token is valid until the log time `end`, while the password has this `version`. A renewal lasts `ttl`.
+    /// The token is valid until the log time `end`, provided that the password still has this `version`. After a
+    /// renewal, the token is valid for `ttl`.
     Token {
         user: String,
         version: u64,

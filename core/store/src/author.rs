@@ -37,8 +37,8 @@ impl<'a> Author<'a> {
         Self::from_parts(caller.author_bytes())
     }
 
-    /// The inverse of [`CallerRef::author_bytes`]. Omits a part that is invalid, or has control characters, which could
-    /// manipulate a terminal.
+    /// The inverse of [`CallerRef::author_bytes`]. Omits any part that is invalid or has control characters. Such
+    /// characters could manipulate a terminal.
     pub(crate) fn from_parts([address, user, program]: [&'a [u8]; 3]) -> Self {
         let text =
             |bytes| str::from_utf8(bytes).ok().filter(|text| !text.is_empty() && !text.contains(char::is_control));

@@ -15,7 +15,7 @@ pub struct BackupFilter {
     stream: Vec<u8>,
     /// Whether the snapshot's first part, its head, has been consumed.
     has_head: bool,
-    /// Whether the service is the store. Known from the service's first part.
+    /// Whether the replicated service is the key-value store. `None` until the service's first part has arrived.
     is_store: Option<bool>,
     point: Option<Point>,
 }
@@ -49,8 +49,8 @@ impl BackupFilter {
         Ok(kept)
     }
 
-    /// The snapshot's position in the stream of changes, from one of its first parts. `None` if the store records
-    /// no such stream.
+    /// The snapshot's position in the store's stream of changes. It is read from one of the snapshot's first parts.
+    /// `None` if the store records no such stream.
     pub fn point(&self) -> Option<Point> {
         self.point
     }

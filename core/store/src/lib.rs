@@ -25,7 +25,7 @@
 //! model of etcd v3.
 //!
 //! There are two kinds of limits. [`Limits`] may differ between nodes, and only the proposing node enforces them. All
-//! others, such as [`WorkLimits`], are part of the replicated behaviour.
+//! other limits, such as [`WorkLimits`], are part of the replicated behaviour, so they must be the same on every node.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]

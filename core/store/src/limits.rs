@@ -9,23 +9,23 @@ pub const REPLY_MAX: usize = 2 << 20;
 pub struct WorkLimits {
     /// Bytes of entries in one reply. A revision whose events exceed this size is sent to a watch in fragments.
     pub reply_bytes: usize,
-    /// Keys that one page of a range visits, unless it only counts or must be sorted. This keeps other requests from
-    /// waiting behind a long read. A reply that hits the limit includes the key at which to continue.
+    /// Keys that one page of a range visits. This keeps other requests from waiting behind a long read. A reply that
+    /// hits the limit includes the key at which to continue. The limit does not apply to a count or to a sorted range.
     pub range_keys: usize,
     /// Keys that one request visits, with all its ranges, conditions and deletions.
     pub request_keys: usize,
     /// Number of additional full passes over the store's keys that [`AllowLarge`](crate::Operation::AllowLarge)
     /// permits. A large request can touch every key, but its work stays bounded.
     pub key_passes: usize,
-    /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A large request has
-    /// no such limit.
+    /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A request with
+    /// `AllowLarge` has no such limit.
     pub deletion_bytes: usize,
     /// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
     /// bounds the latency of a batch.
     pub expired_keys: usize,
-    /// Changes that one read of a watch's events scans; the last revision may exceed the limit. A page of the history
-    /// scans ten times as many.
+    /// Changes that are scanned in one read of a watch's events. The last revision is scanned in full, even beyond the
+    /// limit. A page of the history scans ten times as many changes.
     pub scanned_changes: usize,
     /// Distinct authors of all keys, leases and retained changes. Near this limit, a new author is recorded with only
     /// its user or address. The default is close to the highest possible value, because an author's id has 14 bits.

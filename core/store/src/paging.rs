@@ -9,7 +9,8 @@ use bytes::Bytes;
 use iosdb_core::Revision;
 
 /// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is the revision of
-/// the reply: the rest is read at that revision, whatever has changed or was compacted since.
+/// the reply: the rest is read at that revision, unless the range names its own. Later changes and compactions do not
+/// affect the result.
 ///
 /// Returns `None` if the range is complete, if it has reached its own limit, or if the request has other operations.
 pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {

@@ -173,7 +173,7 @@ pub enum Reply<'a> {
     Outcomes(Vec<OperationReply<'a>>),
     /// The whole request was refused, and changed nothing.
     Refused(ExecutionError),
-    /// The reply to a retry, if the original reply was lost and was too long for the session to cache.
+    /// The reply to a retry, if the original reply was too long for the session to cache.
     Brief(BriefReply),
 }
 
@@ -329,7 +329,7 @@ impl fmt::Display for DecodeReplyError {
 
 impl core::error::Error for DecodeReplyError {}
 
-/// The reason why a sequence of requests cannot go on after a reply.
+/// The reason why a reply is unusable for a task that sends several requests in turn.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplyError {
     Refused(ExecutionError),
@@ -480,7 +480,7 @@ pub(super) struct Writer<'a> {
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
-    /// Bytes of watch events that the request's deletions may still cause.
+    /// The remaining budget, in bytes, for the watch events of the request's deletions.
     deletion_bytes_left: usize,
     /// Bytes that remain of [`NEXT_KEY_BYTES_MAX`].
     next_key_bytes_left: usize,
@@ -507,8 +507,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The writer for a request that only reads. Its first item may exceed the size limit, so that every entry that was
-    /// written can be read.
+    /// The writer for a request that only reads. The first item of the reply may exceed the size limit, so that even
+    /// the largest stored entry can be read.
     pub fn for_read(self) -> Self {
         Self { has_room_for_any_item: true, may_count_by_index: true, ..self }
     }

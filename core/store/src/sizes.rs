@@ -20,7 +20,7 @@ pub const SEARCH_BYTES_MAX: usize = 256;
 pub struct SizeQuery<'a> {
     pub prefix: &'a [u8],
     pub measure: Measure<'a>,
-    /// Empty, or from the previous page.
+    /// Empty for the first page; otherwise the cursor of the previous page.
     pub cursor: &'a [u8],
     /// The maximum number of rows in the page. Zero counts as one.
     pub limit: u32,
@@ -35,7 +35,8 @@ pub enum Measure<'a> {
     /// Like `Keys`, but counts the changes in the history. The size of a change is that of its key and of the value
     /// that it replaced.
     History { depth: u8 },
-    /// One row for each prefix of the next level, and for each key that has no such prefix.
+    /// Like a directory listing: one row for each prefix one level below the prefix of the query, and one row for each
+    /// key that is under none of those prefixes.
     Children,
     /// One row for each key that contains this text, ignoring ASCII case.
     Matches(&'a [u8]),
@@ -45,7 +46,7 @@ pub enum Measure<'a> {
 pub struct SizePage<'a> {
     /// Sorted by name. A prefix may have a row in several pages.
     pub rows: List<'a, SizeRow<'a>>,
-    /// The largest keys that the rows count, largest first. Empty for the history.
+    /// The largest of the keys that are counted in `rows`, largest first. Empty for [`Measure::History`].
     pub largest: List<'a, SizeRow<'a>>,
     /// Where the next page begins, if there is one.
     pub cursor: Option<&'a [u8]>,
@@ -57,7 +58,7 @@ pub struct SizeRow<'a> {
     pub is_prefix: bool,
     /// The number of keys or changes.
     pub count: u64,
-    /// The length of their keys and values, without the overhead in memory.
+    /// The total length of the counted keys and values, without the overhead in memory.
     pub bytes: u64,
 }
 

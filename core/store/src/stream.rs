@@ -8,7 +8,7 @@
 //! change   00 key value lease | 01 key | 02 lease ttl owner next id | 03 lease | 04 request about users | 05
 //! ```
 //! Numbers and lengths in a record are varints. Revision and time are differences to the previous record of the page.
-//! Authors are numbered within a page, and are spelled out at their first use.
+//! Authors are numbered within a page. The first record that uses a number also contains the author itself.
 
 use crate::{
     Author, Stamp,
@@ -25,8 +25,8 @@ pub enum BackupRequest {
     /// Makes the store keep its stream from now on. The reply is an empty [`Page`] at the end of the stream.
     Follow,
     /// Reads the [`Page`] that begins at the [`Point`] with this position and time. Fails with
-    /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached `position` by `time`. Such a
-    /// point belongs to changes that the cluster has lost.
+    /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached `position` by `time`. In that
+    /// case, the caller got its point from changes that the cluster has since lost.
     Read { position: u64, time: UnixTime },
     /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn once that
     /// backup is older than `warn_after`. A `warn_after` of zero disables the warning.
@@ -57,7 +57,7 @@ impl Codec<'_> for BackupRequest {
 pub struct Point {
     /// The position of the next change.
     pub position: u64,
-    /// No earlier change is newer, and no later change is older.
+    /// The changes before this point were made no later than this time, and those after it no earlier.
     pub time: UnixTime,
     /// The last revision that is complete. A point may lie between two changes of the next revision.
     pub revision: Revision,
@@ -104,7 +104,7 @@ pub(crate) struct Record<'a> {
     pub change: StreamChange<'a>,
 }
 
-/// Refreshes of leases, tokens and alarms are not in the stream, because a restore does not use them.
+/// A change in the stream. Tokens, alarms and lease refreshes are left out, because a restore does not use them.
 #[derive(Clone, Copy)]
 pub(crate) enum StreamChange<'a> {
     Put {
@@ -121,7 +121,7 @@ pub(crate) enum StreamChange<'a> {
         owner: Option<NonZeroU64>,
         id_counter: u64,
     },
-    /// The deletions of its keys follow.
+    /// The deletions of the lease's keys follow as separate records.
     EndLease {
         lease: LeaseId,
     },

@@ -1,4 +1,4 @@
-//! The operation and the key by which logs and statistics name a request.
+//! A summary of a request for logs and statistics: its first operation, and that operation's first key.
 
 use crate::{Keys, List, Operation, Range, Watch, request::DEPTH_MAX};
 

@@ -30,11 +30,12 @@
 //! backslash has no special meaning. In a word that does not start with a quote, quotes are ordinary characters, so
 //! `{"name":"Ada"}` needs no quotes around it.
 //!
-//! A typing error must not become data. So some words are accepted only in quotes: the empty word; words that end with
-//! a semicolon; words with invisible characters, such as a tab or a carriage return; and `else` and `end` within a
-//! transaction.
+//! A typing error must not be stored as a key or a value. So some words are accepted only in quotes: the empty word;
+//! words that end with a semicolon; words with invisible characters, such as a tab or a carriage return; and `else` and
+//! `end` within a transaction.
 //!
-//! Options, such as `--prefix`, are the same as in the corresponding `ios` commands. In quotes they are data.
+//! Options, such as `--prefix`, are the same as in the corresponding `ios` commands. A quoted word is never
+//! an option.
 //! `set` is an alias of `put`, `del` and `rm` are aliases of `delete`, and `list` is an alias of `ls`.
 
 mod commands;

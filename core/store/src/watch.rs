@@ -3,7 +3,7 @@
 //! ```text
 //! watch   keys  flags u8                                  1: previous entries, 2: no writes, 4: no deletions, 8: stale
 //! events  event*                                          in the order of their revisions
-//! event   revision u64  entry  deleted u8  entry*         the list holds the previous entry, if any
+//! event   revision u64  entry  deleted u8  entry*         `entry*` holds the previous entry, if any
 //! ```
 //! A watch is a position in the history, not a queue: a member asks the store for the events starting at a revision,
 //! and also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs

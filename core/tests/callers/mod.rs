@@ -11,7 +11,7 @@ use iosdb_core::{
     wire::{Encoder, decode_frame},
 };
 
-/// Records the caller of each write. Only callers with a user name may read and watch.
+/// Records the caller of each write. A caller without a user name may send only the request `public`.
 #[derive(Clone, Debug, Default)]
 struct Recorder(Vec<String>);
 

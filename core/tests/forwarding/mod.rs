@@ -1,5 +1,5 @@
-//! Tests a forwarded write whose message arrives twice. Once refused, the write is never executed, because the leader
-//! rejects the duplicate.
+//! Tests a forwarded write whose message arrives twice. If the write was refused the first time, it must never be
+//! executed. So the leader rejects the duplicate message.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -9,7 +9,7 @@ use iosdb_core::{
     service::{Access, ApplyContext, Captured, RequestError, Service},
 };
 
-/// Answers `long` with a reply that exceeds the size limit for the replies of one batch.
+/// Answers the request `long` with a reply that uses up the size limit for all replies of one batch.
 #[derive(Clone, Debug)]
 struct LongReplyService;
 

@@ -16,7 +16,7 @@ use std::{
 
 /// The connection of the script's only client.
 const CLIENT: ConnectionId = ConnectionId(1);
-/// Replaces `CLIENT` with `client=local`, where the client is inside a node's own process.
+/// Used instead of `CLIENT` if the script sets `client=local`. The client is then inside a node's own process.
 const LOCAL_CLIENT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 
 /// The state of a script.
@@ -164,7 +164,7 @@ impl Cluster {
         self.members.get_mut(usize::from(id.0)).ok_or(format!("there is no member {id}"))
     }
 
-    /// Formats an empty directory. With `bootstrapped`, the directory is set up to join that running cluster.
+    /// Formats an empty directory. If `bootstrapped` is given, the member will join the running cluster it describes.
     pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
             Some(bootstrapped) => journal::format_to_join(id, nonce, &self.configuration, bootstrapped)

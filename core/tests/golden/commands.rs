@@ -27,14 +27,14 @@
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
-//! drop, duplicate, hold n0>n1 ...                drops that message | queues a copy of it last | holds it back
+//! drop, duplicate, hold n0>n1 ...                drops that message | appends a copy to the queue | holds it back
 //! transferring n0>n1                             n1's driver reports a bulk transfer on its link to n0
 //! release                                        returns the held messages to the network
 //! settle                                         delivers messages until none is left, without showing sends
 //! run 500ms                                      like `settle`, while time passes
 //! time +600ms [n0 ...]                           time passes (for these nodes); nothing is delivered
 //! wake n0                                        time passes until n0's next deadline, and only n0 is woken
-//! cut n0>n1 | cut n0 | heal                      drops messages in that direction | all of n0's | removes all cuts
+//! cut n0>n1 | cut n0 | heal                      drops messages from n0 to n1 | to and from n0 | removes all cuts
 //! part n0>n1 | join n0>n1                        the link between the two breaks, and both notice | is restored
 //! disk n1 manual|auto                            its operations complete on `sync` or `fail` | at once
 //! sync n1 [count] | fail n1 [full]               its oldest operations succeed | fail
@@ -53,7 +53,7 @@
 //! time-of-day n1 1800000000                      sets n1's clock to this Unix time, in seconds
 //! seal n1                                        seals the disk of n1, which must be down
 //! recover n1 n2 [lost=n0]                        rebuilds the state from these disks, for `restore`
-//! forge n2>n1 Kind ...                           a message that n2 never sent
+//! forge n2>n1 Kind ...                           delivers to n1 a message that n2 never sent
 //! status n1
 //! expect n1 word !word ...                       words that the status line must, or must not, contain
 //! ```
@@ -379,7 +379,7 @@ fn send_read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> R
     send_as_read(cluster, id, mode, &line)
 }
 
-/// Sends any command as a read, even one that writes, to test that a node does not trust a client's claim.
+/// Sends any command as a read, even one that writes, to test that a node checks whether a read really only reads.
 fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
     let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;

@@ -27,7 +27,7 @@ names!(NOTES, Note {
 } except {
     // Golden scripts have no users. The integration tests check these two events in a member's log.
     Audit, Denied,
-    // The tests of levels and the simulator check batches with a time of day.
+    // Batches that have a time of day are checked by the simulator and by the tests of levels.
     Timed
 });
 

@@ -1,4 +1,4 @@
-//! Forged messages, as a non-member, a faulty member or a damaged link may produce them.
+//! Forged messages, like those that could come from a non-member, a faulty member or a damaged link.
 
 use iosdb_core::{
     Addresses, Batch, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Time, View,
@@ -55,7 +55,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             from: words.index("from"),
             to: words.index("to"),
             end: words.index("end"),
-            compacted_below: Index::ZERO,
+            compacted_through: Index::ZERO,
             commit_index: words.index("commit"),
             loss: false,
             entries: Vec::new(),

@@ -73,8 +73,8 @@ impl Ledger {
         }
     }
 
-    /// Replaces digests in `text` by the names of their batches. The state hash is removed, because it would tie every
-    /// script to the service's encoding; [`Ledger::check`] compares the batches instead.
+    /// Replaces digests in `text` by the names of their batches. Also removes the state hash, which would make every
+    /// script depend on the service's encoding. [`Ledger::check`] compares the batches instead of the state hashes.
     pub fn replace_digests(&self, text: &str) -> String {
         let mut text = text.to_string();
         for (digest, name) in &self.batch_names {

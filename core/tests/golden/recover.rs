@@ -25,7 +25,7 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Rebuilds the state from the disks of the nodes named in `words`. The word `lost=n1` declares the disk of n1 lost.
+/// Rebuilds the state from the disks of the nodes named in `words`. `lost=n1` declares that the disk of n1 is lost.
 pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let mut recovery = Recovery::default();
     let mut lost = NodeSet::EMPTY;

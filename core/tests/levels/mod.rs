@@ -1,8 +1,8 @@
 //! Tests of cluster levels: data directories stay readable, and older binaries open them until the level is raised.
 //!
 //! `level-1.txt` and its siblings are data directories, each written by the first binary with that level. They must
-//! never change. Bytes that they do not list are zero. To add a level, create an empty file, list it in `DIRECTORIES`,
-//! and run the tests with `UPDATE_EXPECT=1`.
+//! never change. Bytes that such a file does not list are zero. To add a level, create an empty file, list it in
+//! `DIRECTORIES`, and run the tests with `UPDATE_EXPECT=1`.
 
 mod recording;
 mod users;
@@ -93,7 +93,7 @@ fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// If this action writes an identity record, returns the level in that record: the last byte of a slot's content.
+/// If this action writes an identity record, returns its level. The level is the last byte of a slot's content.
 fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;

@@ -16,7 +16,7 @@ pub fn directory(level: u32) -> String {
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
             .by(users::caller("root"))
     };
-    let change = |cluster: &Cluster, window| {
+    let window_change = |cluster: &Cluster, window| {
         let mut change = Change { level, ..cluster.node(N0).unwrap().roster().as_change() };
         change.draft.window = window;
         change.addresses = vec![Addresses { client: Some(format!("n0:{window}")), ..Addresses::default() }];
@@ -28,14 +28,14 @@ pub fn directory(level: u32) -> String {
     };
     execute(&mut cluster, put(1, "a", "1"));
     execute(&mut cluster, put(2, "b", "2"));
-    let request = change(&cluster, 5);
+    let request = window_change(&cluster, 5);
     execute(&mut cluster, request);
     users::add(&mut cluster);
     let above = cluster.node(N0).unwrap().applied();
     execute(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above }).by(users::caller("root")));
     users::change(&mut cluster);
     execute(&mut cluster, put(3, "c", "3"));
-    let request = change(&cluster, 7);
+    let request = window_change(&cluster, 7);
     execute(&mut cluster, request);
     execute(&mut cluster, put(4, "a", "4"));
     let disk = cluster.member(N0).disk.clone();

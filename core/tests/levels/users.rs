@@ -1,4 +1,4 @@
-//! Writes the users in the recorded data directories (level 3 and later), and checks that they still work.
+//! Adds users to the recorded data directories (level 3 and later), and checks that these users still work.
 
 use super::{Cluster, N0};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use iosdb_store::{
 
 const LEASE: LeaseId = LeaseId(7);
 const TOKEN: [u8; 32] = [9; 32];
-/// `ada` is added at auth revision 2.
+/// The version of `ada`'s password: the auth revision at which she is added.
 const PASSWORD_VERSION: u64 = 2;
 const ADAS_SESSION: SessionId = SessionId { index: Index(23), position: 0 };
 

@@ -1,4 +1,4 @@
-//! Rights and the owners of sessions are the same at every member, through crashes, snapshots and forwarding.
+//! All members agree on rights and on the owners of sessions, even with crashes, snapshots and forwarded requests.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -256,7 +256,7 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
 }
 
 #[test]
-fn refreshes_of_a_limited_user_and_writes_of_an_unknown_one_are_bounded() {
+fn a_member_limits_refreshes_by_a_rate_limited_user_and_writes_by_an_unknown_user() {
     let mut world = World::new();
     let session = world.register(N0, "ada");
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };

@@ -39,8 +39,8 @@ pub enum Effect {
     NotDone,
     /// The request was executed exactly once. Only its results are missing.
     Done,
-    /// The request may have been executed, or may still be, but at most once. Before retrying, read the key to find
-    /// out, or make the write conditional.
+    /// The request may have been executed, or may be executed later, but at most once. Before retrying, read the key to
+    /// find out, or make the write conditional.
     Unknown,
 }
 

@@ -13,7 +13,7 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastChange {
     pub change: Change,
-    /// The value before the change. `None` if there was none, or if it is compacted.
+    /// The value before the change. `None` if the key did not exist, or if compaction has removed that value.
     pub previous: Option<Value>,
     /// The time of the change, by the leader's clock. `None` for a change from before the cluster's upgrade to level 4.
     pub time: Option<SystemTime>,

@@ -25,8 +25,8 @@
 //! | [`Tls`] | the certificates for [`Store::with_tls`]; needs the feature `tls` |
 //!
 //! The address of one member is enough. The client finds the leader and retries after a failover, and its session
-//! prevents a write from being executed twice. After an error, [`StoreError::effect`] says whether the write was done,
-//! not done, or has an unknown outcome.
+//! prevents a write from being executed twice. After an error, [`StoreError::effect`] gives the outcome of the write:
+//! done, not done, or unknown.
 //!
 //! Benchmarks, and clients of services other than the store, use the module [`driver`].
 

@@ -82,7 +82,8 @@ impl<T> Monitor<T> {
     }
 }
 
-/// Removes the waker of a future that is dropped. Otherwise `select!` in a loop would accumulate wakers.
+/// A guard that removes a future's waker when the future is dropped. Otherwise `select!` in a loop would accumulate
+/// wakers.
 struct Waiter<'a, T> {
     monitor: &'a Monitor<T>,
     id: WaiterId,

@@ -27,7 +27,7 @@ pub enum ChangeError {
     Unreachable(String),
     /// The edit is not valid for the current configuration. Nothing was changed.
     Edit(EditError),
-    /// The leader has refused, or another change came first.
+    /// The leader or the caller's check has refused the change, or another change came first.
     NotDone(String),
     /// The outcome is unknown: the change might still take effect.
     Unknown(String),
@@ -67,7 +67,8 @@ pub struct EditOutcome {
 pub struct Operator {
     cluster: ClusterId,
     tls: Option<Tls>,
-    /// The addresses passed to `connect`, and the client addresses of all known members. The leader's comes first.
+    /// The addresses passed to `connect`, and the client addresses of all known members. The leader's address is
+    /// first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
     errors: Vec<String>,
@@ -140,8 +141,8 @@ impl Operator {
     }
 
     /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
-    /// a new disk that is still catching up, or an election in progress. With `force`, the change is made even if the
-    /// failure of a new disk would then stop the cluster.
+    /// a new disk that is still catching up, or an election in progress. With `force`, the change is made even if
+    /// the resulting cluster could not survive the failure of a new disk.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<EditOutcome, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
     }
@@ -193,7 +194,7 @@ impl Operator {
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
         match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
         {
-            Ok(ClientResponse::Refused { refusal, .. }) if refusal.was_never_proposed() => Err(refusal.to_string()),
+            Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => Err(refusal.to_string()),
             Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
         }

@@ -191,7 +191,8 @@ pub enum OperationResult {
     /// The result of a put. `previous` is set only if the put asked for the previous entry. To ask for it, build the
     /// operation with the crate `iosdb-store`.
     Written { previous: Option<Entry> },
-    /// The result of a deletion: the number of deleted keys. `previous` is filled only on request, as for a put.
+    /// The result of a deletion: the number of deleted keys. `previous` is filled only if the deletion asked for the
+    /// previous entries.
     Deleted { count: u64, previous: Vec<Entry> },
     /// The sum after an increment.
     Number(i64),

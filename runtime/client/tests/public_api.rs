@@ -41,7 +41,7 @@ fn blocking_and_async_store_have_the_same_methods() {
         let public = impls.filter(|block| !block.starts_with("RunningRecipe") && !block.starts_with("Progress"));
         let declared = |line: &'static str| line.strip_prefix("    pub fn ").or(line.strip_prefix("    pub async fn "));
         let names = public.flat_map(str::lines).filter_map(declared).filter_map(|rest| rest.split(['(', '<']).next());
-        // The blocking types have `next` from `Iterator`.
+        // `next` is left out, because the blocking types get it from `Iterator`.
         names.filter(|name| *name != "next").collect()
     }
     let blocking = methods(&[include_str!("../src/blocking/store.rs"), include_str!("../src/blocking/locks.rs")]);

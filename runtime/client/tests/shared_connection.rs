@@ -23,7 +23,7 @@ struct Peer {
     writes: Vec<(SessionId, ClientRequest)>,
 }
 
-/// A scripted node. The tag of a registration becomes the index of the session.
+/// A scripted node. It uses the tag of each registration request as the `index` in the new session's id.
 struct Node {
     listener: TcpListener,
     peers: Vec<Peer>,
@@ -119,8 +119,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         pending.len() == 1
     });
 
-    // The served lane gets a response now and then. The ignored lane gets none, so it leaves the connection, and must
-    // not use that connection again.
+    // The node keeps sending responses to the served lane. The ignored lane gets none, so it leaves the connection,
+    // and must not use that connection again.
     run_until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served_session.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored_session)

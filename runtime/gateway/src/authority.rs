@@ -159,8 +159,8 @@ fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usiz
     let (mut at, bytes) = (header_block.start, &frame[..header_block.end]);
     loop {
         let kind = *bytes.get(at)?;
-        // The first bits select the representation: indexed, literal with indexing, table size update, or plain
-        // literal.
+        // The high bits select the representation: indexed, literal with indexing, table size update, or plain
+        // literal. An integer begins in the remaining `bits` bits.
         let bits = match kind {
             0x80.. => 7,
             0x40.. => 6,

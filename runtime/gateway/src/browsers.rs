@@ -4,8 +4,8 @@
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
 //!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each of these headers that is present must show that
-//!   the page has this member's origin. A write needs at least one of them, because an `<img>` on a no-referrer page
-//!   can send a GET with none of them.
+//!   the page has this member's origin. A write needs at least one of these headers: even a GET can write, and an
+//!   `<img>` on a no-referrer page can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
 //!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be either a name from
 //!   the configuration or an IP address, which no page can rebind.
@@ -93,7 +93,7 @@ pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Acce
     Ok(())
 }
 
-/// Whether `page`, a URL or an origin, points to `host`. The scheme is not compared, because a proxy may terminate TLS.
+/// Whether `page` (a URL or an origin) points to `host`. The scheme is not compared, because a proxy may terminate TLS.
 fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };
     let default_port = match scheme {

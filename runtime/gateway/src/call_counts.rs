@@ -26,7 +26,7 @@ const UNANSWERED: [Error; 4] = [error::NO_LEADER, error::TIMED_OUT, error::TOO_M
 pub struct CallCounts {
     /// In the order of [`METHODS`].
     methods: Vec<MethodCounts>,
-    /// The time of the most recent turn.
+    /// The time of the gateway's most recent turn.
     pub(crate) now: Time,
     /// Writes that were cancelled, timed out, or were refused for overload or the lack of a leader.
     pub failed_writes: u64,

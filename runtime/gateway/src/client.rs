@@ -159,7 +159,7 @@ pub struct ClientCall {
 }
 
 impl ClientCall {
-    /// Sends a message. Returns no error: sending fails only after the call has ended, and the call's result says why.
+    /// Sends a message. Errors are ignored: sending fails only if the call has ended, and the call's result says why.
     pub fn send(&mut self, message: &impl Message) {
         self.send_encoded(&message.encode_to_vec());
     }

@@ -21,7 +21,7 @@ pub struct Retention {
     /// A history of up to this many bytes is never compacted because of its age.
     pub small_bytes: u64,
     /// Memory budget for state and history together, in bytes. The history may use the part of the budget that the
-    /// state leaves free, and always at least 1/16 of the budget.
+    /// state leaves free, or 1/16 of the budget if that is more.
     pub store_bytes: u64,
 }
 

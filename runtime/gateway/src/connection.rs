@@ -21,8 +21,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     Full,
-    /// The connection exceeds the limit on connections. Requests other than health checks and metrics are refused with
-    /// an overload error.
+    /// The connection was opened beyond the connection limit. Requests other than health checks and metrics are
+    /// refused with an overload error.
     Surplus,
     /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
     Monitoring,
@@ -36,6 +36,7 @@ pub(crate) struct Connection {
     /// The caller of the last request with a token or a password. It appears only in lists of connections, and gives no
     /// rights.
     pub last_login: Option<Caller>,
+    /// Whether the connection may carry a password, for example because it uses TLS or loopback.
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,

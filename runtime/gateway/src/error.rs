@@ -1,4 +1,4 @@
-//! Call errors, with gRPC's status codes and etcd's error texts.
+//! The errors of calls, with gRPC's status codes and etcd's error texts.
 //!
 //! Clients compare the whole text of an error, so these texts must not change.
 
@@ -45,7 +45,7 @@ impl Error {
         self
     }
 
-    /// A limit error with no etcd equivalent. Its text names the limit and the metric.
+    /// The error for exceeding a limit that has no equivalent error in etcd. Its text names the limit and the metric.
     pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
         Self::with_text(code, format!("limit `{}` in `{REFUSALS_METRIC}`: {what}", limit.name())).at(limit)
     }

@@ -46,17 +46,17 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
-    /// Parts of the body. Each comes with the protobuf length of the streamed reply data that it carries, or with 0 if
-    /// it carries none.
+    /// Parts of the body, each with a length. For a part that holds streamed reply data, that is the length of the data
+    /// in protobuf form. For any other part, it is 0.
     pub parts: VecDeque<(Bytes, usize)>,
-    /// The body has no further parts.
+    /// Whether the last part of the body has been queued.
     pub is_complete: bool,
     /// The length of the body, if it is known in advance. It is `None` for a stream, so that each line is sent as its
     /// own chunk.
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
-    /// The state of a message that arrives in parts.
+    /// Converts a reply message that arrives in parts to JSON.
     encoder: Encoder,
     /// JSON that is not in `parts` yet, and the length of its protobuf form.
     text: (Vec<u8>, usize),

@@ -159,8 +159,8 @@ impl Gateway {
         }
     }
 
-    /// Sets the address and the user of a connection's requests. The gateway adds the user agent as the name of the
-    /// calling program.
+    /// Sets the caller (address and user) of a connection's requests. The gateway adds the user agent as the name of
+    /// the calling program.
     pub fn set_caller(&mut self, connection: ConnectionId, caller: Caller) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.caller = caller;
@@ -190,7 +190,8 @@ impl Gateway {
         self.connections.entry(connection).and_modify(|open| open.last_login = Some(caller));
     }
 
-    /// The caller to show in lists of connections: the last one that sent credentials, or else the connection's own.
+    /// The caller to show in lists of connections: the last caller that sent credentials on this connection. If there
+    /// was none, it is the caller from [`Gateway::set_caller`].
     pub fn last_caller(&self, connection: ConnectionId) -> Option<&Caller> {
         self.connections.get(&connection).map(|open| open.last_login.as_ref().unwrap_or(&open.caller))
     }
@@ -214,7 +215,7 @@ impl Gateway {
         }
     }
 
-    /// Whether a connection accepts more input. If not, it does so again once its client reads a response.
+    /// Whether a connection accepts more input. A connection that has stopped resumes when its client reads a response.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
@@ -315,7 +316,7 @@ impl Gateway {
     }
 
     /// Aborts a connection's streams, largest first, until at least `bytes` bytes are freed. Returns the bytes freed.
-    /// Does nothing if the streams together hold less than `buffered_min`.
+    /// Does nothing and returns `None` if the streams together hold fewer than `buffered_min` bytes.
     pub fn shed(&mut self, connection: ConnectionId, bytes: usize, buffered_min: usize) -> Option<usize> {
         let mut streams = self.protocol(connection)?.abortable_streams();
         for (number, buffered) in &mut streams {
@@ -425,13 +426,13 @@ impl Gateway {
         std::mem::take(&mut self.logins)
     }
 
-    /// Takes a job that the driver must run on another thread. No further job is returned until
+    /// Takes a job that the driver must run on another thread. No further job is returned until the driver calls
     /// [`Gateway::finish_password_job`].
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
         self.calls.take_password_job()
     }
 
-    /// `None` means that the job could not be run.
+    /// Reports the result of the job that was taken last. `None` means that the job could not be run.
     pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {
         self.calls.finish_password_job(now, result);
     }
@@ -497,8 +498,8 @@ impl Gateway {
         self.calls.deadline()
     }
 
-    /// Appends the gateway's requests to the inputs of the node. They use [local](ConnectionId::is_local)
-    /// connections, all of which belong to the gateway.
+    /// Appends the gateway's requests to the inputs of the node. The requests use [local](ConnectionId::is_local)
+    /// connections. Every local connection belongs to the gateway.
     pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
         self.calls.take_inputs(node);
     }
@@ -671,7 +672,8 @@ impl Gateway {
         }
     }
 
-    /// Starts or refuses a call. `undecoded_json` is the call's method if the call has yet to decode its JSON body.
+    /// Starts or refuses a call. `undecoded_json` is set if the call's JSON body has yet to be decoded. It then holds
+    /// the method that decodes the body.
     fn open(
         &mut self,
         stream: StreamId,

@@ -43,7 +43,7 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 struct CurrentRequest {
     /// The number of this request on its connection, counting from 1. Events use it as the stream number.
     number: u32,
-    /// The size in bytes of the request's head while the body is still arriving, and 0 afterwards.
+    /// The size of the request's head, in bytes. It is reset to 0 once the body has been read.
     head_bytes: usize,
     /// The part of the body that has arrived.
     body: Vec<u8>,

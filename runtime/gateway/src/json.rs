@@ -27,7 +27,7 @@ const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Counts the objects and fields of a body, which cost far more to decode than their few bytes suggest.
+/// Counts the objects and fields of a body. Each costs far more to decode than its few bytes suggest.
 pub(crate) fn count_elements(body: &[u8]) -> usize {
     body.iter().filter(|byte| matches!(byte, b'{' | b',')).count()
 }
@@ -53,7 +53,7 @@ static METHODS: LazyLock<BTreeMap<String, Method>> = LazyLock::new(|| {
         .collect()
 });
 
-/// The paths of a method in its `google.api.http` rule. All are called with POST and a message as the body.
+/// The paths of a method in its `google.api.http` rule. Every path takes a POST whose body is a message.
 fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     let extension = pool.get_extension_by_name("google.api.http").expect("the definitions include this extension");
     let options = method.options();

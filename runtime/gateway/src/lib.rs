@@ -25,15 +25,16 @@
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
 //!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). Like the gateway, the libraries `h2` and `hyper`
 //!   need no socket and no async runtime.
-//! - *Calls*: each call is a future over its own inbox ([`calls`]). A call has a method, the client's messages,
+//! - *Calls*: each call is a future that reads its own inbox ([`calls`]). A call has a method, the client's messages,
 //!   replies, and a final status. Nothing in this layer depends on the transport.
-//!   Before its method runs, a call identifies its caller and checks the right that [`services`] lists.
+//!   Before its method runs, a call identifies its caller and checks that the caller has the right that the method
+//!   requires. [`services`] lists these rights.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.
 //!
-//! Futures are only a way to write state machines here. The gateway polls a call when something has arrived for it,
-//! with a waker that does nothing.
+//! Futures are only a way to write state machines here. Their waker does nothing: the gateway itself polls a call when
+//! something has arrived for that call.
 //!
 //! [`client`] is the client side of the protocol. `ios import --etcd` uses it to read from an etcd server.
 

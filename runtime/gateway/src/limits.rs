@@ -7,8 +7,8 @@ use crate::{
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
-/// A request of up to this many bytes needs less memory than the state of its call, and is never refused for lack of
-/// memory.
+/// A request of up to this many bytes is never refused for lack of memory, because it is smaller than the state that
+/// its call needs anyway.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// Limits for all clients together, and for each of their streams. Calls and sessions have a
@@ -17,7 +17,7 @@ pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls_max: usize,
-    /// Maximum bytes that one reply holds in memory: the keys that it sorts, the list of leases, or one revision of a
+    /// Maximum bytes held in memory for one reply: the keys to be sorted, the list of leases, or one revision of a
     /// watch. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
     /// Maximum number of compares in a transaction, and of operations in each branch: etcd's `--max-txn-ops`.
@@ -25,7 +25,7 @@ pub struct Limits {
     /// Maximum bytes of one message from a client.
     pub message_bytes_max: usize,
     /// While all calls together hold more bytes than this, large requests are refused, except from tenants that hold
-    /// little memory. The same number, plus a reserve, separately limits the memory of all long ranges in progress.
+    /// little memory. All long range reads in progress share a separate limit of the same size, plus a reserve.
     pub request_memory_max: usize,
     /// A stream pauses while its client has more than this many bytes of unread replies. The same limit applies
     /// separately to a stream's queued watch events.

@@ -3,9 +3,9 @@
 //! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
 //! address. After a wrong password, the jobs of that address pause.
 //!
-//! A password that was verified recently needs no job. Its login still waits for its turn if the same address has just
-//! tried another password for the same user. Otherwise the fast answer would confirm a correct guess, and an attacker
-//! could guess without a rate limit.
+//! A password that was verified recently needs no job. But a login with that password still waits in the queue if the
+//! same address has just tried another password for the same user. Without that wait, a fast answer would confirm a
+//! correct guess, and an attacker could guess without a rate limit.
 
 use crate::{
     error::{self, Error},
@@ -71,7 +71,8 @@ struct Waiting {
 #[derive(Default)]
 struct Queue {
     jobs: FairQueue<Waiting>,
-    /// The users for whom this address has tried a password that is not verified. Unknown names are left out.
+    /// The users for whom this address has tried a password that was not in the cache of verified passwords. Names of
+    /// users that do not exist are left out.
     guessed_users: BTreeSet<Tenant>,
     paused_until: Time,
 }
@@ -104,7 +105,7 @@ impl Passwords {
         }
         let waiting: usize = self.queues.values().map(|queue| queue.jobs.len()).sum();
         let jobs = &mut self.queues.entry(address).or_default().jobs;
-        // One job of each address always fits, so that a few addresses cannot lock out all others.
+        // An address with an empty queue may always add a job, so that a few addresses cannot lock out all others.
         let fits = waiting < WAITING_MAX && has_room(jobs.usage(user).0, jobs.len(), WAITING_OF_ADDRESS_MAX);
         if !fits && !jobs.is_empty() {
             return self.done.push_back((request, Err(OVERLOADED)));
@@ -208,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_verified_password_waits_only_after_a_guess_for_its_user() {
-        // With 1000 other names the queue is full, and the guess is refused at once.
+        // The guesses for 1000 other users fill the queue, so the guess for `root` is then refused at once.
         for others in [0, 10, 1000] {
             let passwords = &mut Passwords::default();
             submit(passwords, 0, 1, "right");

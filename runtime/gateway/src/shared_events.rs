@@ -1,4 +1,4 @@
-//! Caches encoded events, so that watches that receive the same events share one encoding.
+//! Caches encoded events. When several watches receive the same events, those events are encoded only once.
 //!
 //! The events are the last field of a watch's response, so their encoding does not depend on the watch.
 
@@ -12,7 +12,7 @@ const CACHE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(crate) struct SharedEvents {
-    /// Recent payloads of the node with their encodings, oldest first.
+    /// The event payloads that the node sent recently, each with its encoding for etcd clients, oldest first.
     cache: VecDeque<(Bytes, Bytes)>,
     bytes: usize,
 }

@@ -23,7 +23,7 @@ const PREFIX_LENGTH: usize = 512;
 /// The protobuf tag of field 1. In etcd's replies, that field is the header.
 const HEADER_TAG: u8 = 0x0a;
 
-/// The bodies of recent long replies, oldest first. They are freed as soon as no connection needs them.
+/// The bodies of recent long replies, oldest first. Each body is freed as soon as no connection needs it.
 #[derive(Default)]
 pub(crate) struct SharedReplies(VecDeque<Weak<Bytes>>);
 

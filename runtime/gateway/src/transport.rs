@@ -70,7 +70,7 @@ pub(crate) enum Event {
     Cancel {
         stream: u32,
     },
-    /// The transport has refused a message at this limit.
+    /// The transport has refused a message because of this limit.
     Refused(Limit),
     /// The transport has taken this many bytes of the call's queued replies.
     ReplyConsumed {
@@ -107,7 +107,8 @@ pub(crate) trait Protocol {
     /// The buffers between the connection and its library.
     fn pipe(&self) -> &Pipe;
 
-    /// Whether the connection accepts more input. If not, it does so again once the client reads a response.
+    /// Whether the connection accepts more input. A full connection accepts input again once the client reads a
+    /// response.
     fn takes_input(&self) -> bool {
         self.pipe().unread_bytes() < INPUT_MAX
     }
@@ -125,8 +126,8 @@ pub(crate) trait Protocol {
     /// When the connection times out if the client stays inactive.
     fn deadline(&self) -> Option<Time>;
 
-    /// Whether the headers of a request have arrived. In HTTP/2 the connection preface is enough, because a gRPC
-    /// channel may stay idle after it connects.
+    /// Whether the client has shown that it speaks this protocol, by sending the headers of a request. In HTTP/2 the
+    /// connection preface is enough, because a gRPC channel may stay idle after it connects.
     fn is_identified(&self) -> bool;
 
     /// Bytes held for this connection.

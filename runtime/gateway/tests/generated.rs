@@ -1,5 +1,5 @@
-//! Checks that the generated message types and the OpenAPI file match the definitions in `proto`. They are checked in,
-//! so that builds need no protobuf compiler.
+//! Checks that the generated message types and the OpenAPI file match the definitions in `proto`. The generated files
+//! are checked in, so that builds need no protobuf compiler.
 
 mod openapi;
 

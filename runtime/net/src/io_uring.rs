@@ -23,8 +23,8 @@ use std::{
 pub const BATCH_MIN: usize = 6;
 /// Maximum number of transfers in a batch.
 pub const BATCH_MAX: usize = 256;
-/// Maximum bytes received on one connection in a batch. It is an odd number of cache lines: with a power of two, the
-/// buffers of many connections would map to the same cache sets.
+/// Maximum bytes received on one connection in a batch. This size is an odd multiple of a cache line. If it were a
+/// power of two, the buffers of many connections would map to the same cache sets.
 const RECEIVE_MAX: usize = 17 * 64;
 
 /// A batch of transfers on different connections. A connection may appear only once: otherwise its data would be sent
@@ -119,8 +119,8 @@ impl IoBatch {
         Some(BatchRead { result: self.sent(index)?, buffer: &self.buffer[index * RECEIVE_MAX..][..RECEIVE_MAX] })
     }
 
-    /// Clears the last batch. Returns true if `count` transfers are enough for a batch, and the system has not refused
-    /// io_uring so far.
+    /// Clears the previous batch. Returns true if `count` transfers are enough for a batch, and the system has not
+    /// refused io_uring so far.
     fn begin(&mut self, count: usize) -> bool {
         self.transfers.clear();
         self.results.clear();
@@ -213,13 +213,13 @@ mod tests {
 
     #[test]
     fn a_batch_reports_the_result_of_every_transfer() {
-        // The last pieces are longer than a receive buffer.
+        // Pieces grow with their index. This count makes the last ones longer than a receive buffer.
         const COUNT: usize = 150;
         let mut batch = IoBatch::with_min(BATCH_MIN);
         let mut pairs: Vec<_> = (0..COUNT).map(|_| UnixStream::pair().unwrap()).collect();
         let pieces: Vec<Vec<u8>> = (0..COUNT).map(|index| vec![index as u8; 1 + index * 9]).collect();
         let (silent, broken) = (3, 5);
-        // Replacing the second socket leaves both sockets of this pair without a peer.
+        // Replace the second socket with one whose peer is closed. Then neither socket of this pair has a peer.
         pairs[broken].1 = UnixStream::pair().unwrap().0;
         let sends = pairs.iter().zip(&pieces).enumerate().map(|(index, ((socket, _), piece))| {
             socket.set_nonblocking(true).unwrap();

@@ -23,7 +23,7 @@ use std::{
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// How long to pause after the system has refused to accept a connection, usually for lack of file descriptors.
+/// How long to pause after `accept` has failed, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Span = Span::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
@@ -41,6 +41,7 @@ pub enum ListenError {
 impl fmt::Display for ListenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // `ios serve` completes the last sentence with a shell command that finds the process.
             Self::Socket { address, kind, error } if error.kind() == io::ErrorKind::AddrInUse => write!(
                 f,
                 "cannot listen for {kind} on {address}: the address is in use. Give this member another address in the \

@@ -52,7 +52,7 @@ impl Address {
             Address::Fixed(address) => Ok(vec![*address]),
             Address::Named(name) => {
                 let (sender, results) = channel();
-                // After a timeout there is no receiver any more.
+                // The send fails if the wait below has timed out. That error is ignored.
                 spawn_lookup(name.clone(), move |addresses| drop(sender.send(addresses)))?;
                 wait_for(&results, timeout)
             }

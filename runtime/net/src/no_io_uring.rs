@@ -1,4 +1,4 @@
-//! Replaces `io_uring.rs` on other systems: every connection is served by ordinary system calls.
+//! Replaces `io_uring.rs` everywhere but on Linux for x86-64 and AArch64. Ordinary system calls serve every connection.
 
 use std::{io, os::fd::BorrowedFd};
 

@@ -94,8 +94,8 @@ impl Pipe {
         Self { tls: Some(Box::new(session)), ..self }
     }
 
-    /// Like [`Pipe::with_tls`], but only if the other side begins with a TLS handshake. Nothing may be queued before
-    /// the other side has sent something.
+    /// Like [`Pipe::with_tls`], but uses TLS only if the other side begins with a TLS handshake. Nothing may be
+    /// queued before the other side has sent something.
     pub(crate) fn with_optional_tls(self, session: Session) -> Self {
         Self { is_tls_undecided: true, ..self.with_tls(session) }
     }
@@ -212,7 +212,7 @@ impl Pipe {
     }
 
     /// Passes available data to `consume`, until about `budget` bytes are read, and reduces `budget` accordingly.
-    /// `batched`, the data from an io_uring batch, is passed first; the rest is read through `scratch`.
+    /// The data in `batched`, which an io_uring batch has already read, is passed first. Further reads use `scratch`.
     pub fn read_with_budget<E: From<PipeError>>(
         &mut self,
         batched: Option<BatchRead<'_>>,

@@ -2,8 +2,8 @@
 
 /// The low bits of a key are its slot index; the bits above count how often the slot was reused.
 const SLOT_BITS: u32 = 24;
-/// Leaves the top bits of a key free for callers' tags. A slot's use count wraps after 2^32 uses, long after any stale
-/// key is gone.
+/// The bits that a key uses. The top bits stay free for callers' tags. A slot's use count wraps after 2^32 uses, long
+/// after any stale key is gone.
 const KEY_MASK: u64 = (1 << (SLOT_BITS + 32)) - 1;
 
 /// Values by key, with constant-time access.

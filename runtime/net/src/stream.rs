@@ -86,8 +86,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `consume`. Reads only as many bytes as one connection may in one loop iteration.
-    /// `batched` is the data that an io_uring batch has read.
+    /// Passes each received message to `consume`. Stops reading at the byte limit for one connection in one loop
+    /// iteration. `batched` is the data that an io_uring batch has read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,

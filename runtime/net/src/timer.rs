@@ -1,7 +1,7 @@
 //! A timer that ends a poll at a deadline with more precision than the poll's own timeout (`timerfd` on Linux).
 //!
 //! The poll's own timeout has two drawbacks:
-//! - It is rounded up to whole milliseconds, which is longer than a request's latency or the adaptive batching delay.
+//! - It is rounded up to whole milliseconds. A millisecond exceeds a request's latency and the adaptive batching delay.
 //! - The kernel sets a timer for every wait, and nearly always has to cancel it because an event comes first.
 //!
 //! This timer instead stays set across waits until it fires. So if the deadline has moved later meanwhile, the timer
@@ -56,8 +56,8 @@ impl Timer {
         Ok(Self { timer, fires_at: Time::ZERO })
     }
 
-    /// Sets the timer to fire after `remaining`. Returns false if the system refuses. The time is relative, because an
-    /// absolute one would be missed if the clock was set meanwhile.
+    /// Sets the timer to fire after `remaining`. Returns false if the system refuses. The time is relative, because the
+    /// timer could miss an absolute time if someone changed the clock meanwhile.
     fn set_after(&mut self, remaining: Duration) -> bool {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 /// Interval between scans of the whole connection table for certificates that need rechecking.
 const SCAN_INTERVAL: Span = Span::secs(1);
-/// Maximum number of checks in one loop iteration. A certificate reload affects all connections, and each check
-/// verifies a signature.
+/// Maximum number of checks in one loop iteration. The limit keeps an iteration short: after a certificate reload, all
+/// TLS connections need a check, and each check verifies a signature.
 const CHECKS_PER_TURN: usize = 16;
 
 #[derive(Default)]

@@ -58,8 +58,8 @@ pub(super) struct Connection {
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
-    /// First, the bytes charged to the memory budget for this connection. Second, how many of those bytes also count
-    /// toward the memory limit for unidentified connections.
+    /// The first number is the bytes charged to the memory budget for this connection. The second is how many of those
+    /// bytes also count toward the memory limit for unidentified connections.
     pub(super) charged_bytes: (usize, usize),
 }
 
@@ -108,8 +108,8 @@ impl Connection {
         self.address.ip().to_canonical().is_loopback()
     }
 
-    /// Whether the connection may carry a password. Only remote connections to the `metrics` address may not. All other
-    /// ports use TLS or loopback, or the operator has opted in to plaintext with
+    /// Whether the connection may carry a password. This is false only for a remote connection to the `metrics`
+    /// address. All other ports use TLS or loopback, or the operator has opted in to plaintext with
     /// [`ServerConfig::insecure`](crate::ServerConfig::insecure).
     pub(super) fn is_confidential(&self) -> bool {
         self.listener_scope != Scope::Monitoring || self.is_loopback()

@@ -155,8 +155,8 @@ impl Clients {
         self.is_open = true;
     }
 
-    /// Passes the accepted connections to `workers`, if there are any. From then on, this thread keeps a new connection
-    /// only if it is to the `metrics` address.
+    /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
+    /// workers, except those to the `metrics` address.
     pub(crate) fn hand_over(&mut self, workers: &mut Workers) {
         if !workers.is_empty() {
             self.for_workers.get_or_insert_default().drain(..).for_each(|accepted| workers.adopt(accepted));
@@ -186,8 +186,8 @@ impl Clients {
         }
     }
 
-    /// When the next loop iteration is due even without an event. Pending diagnostics are not included: check
-    /// [`Clients::needs_diagnostics`] as well.
+    /// When the next loop iteration is due even without an event. This ignores requests that wait for diagnostics, so
+    /// check [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
@@ -252,7 +252,7 @@ impl Clients {
         }
     }
 
-    /// Call this instead of [`Clients::serve`] until the node is open.
+    /// Advances the HTTP and gRPC requests while the node is not open yet. Afterwards, call [`Clients::serve`] instead.
     pub(crate) fn serve_without_node(&mut self, now: Time) {
         while self.gateway.is_active() {
             self.gateway.turn_while_starting(now);

@@ -43,7 +43,7 @@ pub(super) struct Native {
     /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
     /// until they are answered.
     handshakes: Option<Vec<u64>>,
-    /// The first sessions that the connection has used and not closed.
+    /// The sessions that the connection has used and not closed, up to [`LISTED_SESSIONS_MAX`].
     pub(super) sessions: Vec<SessionId>,
 }
 
@@ -143,8 +143,9 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. An inquiry about a pending request counts too: a refusal of the inquiry
-/// would carry the key of the pending request, so the client would take it for the refusal of a later attempt.
+/// Whether a request only asks for status. An inquiry about a pending request counts too, because it must not be
+/// refused. The refusal would carry the key of the pending request. So the client would wrongly conclude that a later
+/// attempt of that request was refused.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
@@ -152,8 +153,8 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
-/// The refusal to send instead of a read response that exceeds the frame limit. There is none for a write: the write
-/// was already executed, so its client gets no response and reports an unknown outcome.
+/// The refusal to send instead of a read response that exceeds the frame limit. A write cannot be refused at this
+/// point, because it was already executed. Its client gets no response and reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {
         (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {

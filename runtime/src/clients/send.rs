@@ -82,7 +82,7 @@ impl Clients {
         }
     }
 
-    /// Sends on one connection. `batched` is the result of a batched write. An error is the reason to close the
+    /// Sends on one connection. `batched` is the result of a batched write. A returned error is the reason to close the
     /// connection.
     fn send(
         &mut self,

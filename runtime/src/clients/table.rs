@@ -4,8 +4,8 @@
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
 //! native protocol. Failing that, the new connection replaces a connection from the IP address that has the most, if
 //! that address has more than twice as many as the newcomer's address. Until the newcomer has completed its TLS
-//! handshake, this second rule evicts only unidentified connections. If no connection can be replaced, the new
-//! connection is *surplus*, and is closed soon. Until then it may ask for status, health and metrics; its other
+//! handshake, this second rule evicts only unidentified connections (see *Time*). If no connection can be replaced, the
+//! new connection is *surplus*, and is closed soon. Until then it may ask for status, health and metrics; its other
 //! requests are refused as overloaded. So probes and operators are answered under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
@@ -52,8 +52,8 @@ const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
 const SEARCH_INTERVAL: Span = Span::millis(100);
 
-/// The timeout of the first request, and the lifetime of a surplus connection. With TLS this time is doubled, to allow
-/// for the handshake.
+/// How long a new connection may take to send its first request. Also the lifetime of a surplus connection. With TLS
+/// this time is doubled, to allow for the handshake.
 const IDENTIFY_TIMEOUT: Span = Span::secs(5);
 /// An HTTP client must read some of its pending output within this time.
 const SEND_TIMEOUT: Span = Span::secs(30);
@@ -411,7 +411,7 @@ impl Table {
         self.deadlines.first()
     }
 
-    /// A connection whose deadline has passed. It is returned until it is scheduled again or removed.
+    /// A connection whose deadline has passed. Calls keep returning it until it is rescheduled or removed.
     pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
         self.deadlines.due(now)
     }
@@ -424,7 +424,7 @@ impl Table {
         if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }
     }
 
-    /// Records the bytes that a connection holds now. An error is the reason to close the connection.
+    /// Records the bytes that a connection holds now. On an error, the caller must close the connection.
     pub(super) fn charge(&mut self, id: ConnectionId) -> Result<(), Reason> {
         let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
         let bytes = connection.memory();

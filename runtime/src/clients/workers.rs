@@ -6,9 +6,9 @@
 //!                              <------------------------           <--
 //!                                     inputs of the node
 //! ```
-//! The event loop accepts each connection, and hands it to the worker that has the fewest. Each worker has an equal
-//! share of the limits. The event loop keeps the connections to the `metrics` address, and those that it accepted while
-//! the node was opening.
+//! The event loop accepts each connection, and hands it to the worker with the fewest connections. Each worker has an
+//! equal share of the limits. The event loop itself serves the connections to the `metrics` address, and those that it
+//! accepted while the node was opening.
 //!
 //! *Backpressure.* A worker stops reading while its mailbox is full of inputs. The event loop blocks while a worker has
 //! a large backlog of responses, so that the member detects slow clients as early as it would without workers. This
@@ -205,8 +205,8 @@ impl Workers {
         needs_diagnostics
     }
 
-    /// Answers the workers that wait for diagnostics. Their pages include the metrics of `local`, the event loop's own
-    /// client side.
+    /// Answers the workers that wait for diagnostics. First publishes the metrics of `local`, the event loop's own
+    /// client side, so that the HTTP pages which the workers serve include them.
     pub(crate) fn send_diagnostics(&mut self, local: &Clients, diagnostics: &Diagnostics) {
         local.publish_metrics();
         for handle in &mut self.handles {
@@ -270,7 +270,7 @@ impl Drop for Workers {
 }
 
 struct Worker {
-    /// The bits that mark this worker's connections at the node.
+    /// The bits that this worker sets in the ids of its connections before the node sees them.
     tag: u64,
     clients: Clients,
     poll: Poll,
@@ -345,7 +345,8 @@ impl Worker {
         diagnostics
     }
 
-    /// Passes the inputs of this iteration to the event loop. `response_bytes` bytes of responses have been handled.
+    /// Passes the inputs of this iteration to the event loop. Also subtracts `response_bytes`, the size of the
+    /// responses that this iteration has handled, from the mailbox's backlog.
     fn post_inputs(&mut self, response_bytes: usize) {
         let asks_for_diagnostics =
             self.clients.needs_diagnostics() && !mem::replace(&mut self.awaits_diagnostics, true);

@@ -24,7 +24,7 @@ pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 const WARN_PERCENT: u64 = 80;
 /// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
 const MANY_ELECTIONS_MIN: u64 = 5;
-/// A disk is nearly full if less than this many bytes are free, and also less than a tenth of the disk's size.
+/// A disk is nearly full if its free space is below both this many bytes and a tenth of the disk's size.
 const DISK_FREE_MIN: u64 = 10 << 30;
 /// How many seconds before a certificate expires the warning begins. This period is capped at a fifth of the
 /// certificate's lifetime.
@@ -34,7 +34,7 @@ const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 #[derive(Debug)]
 pub struct Condition {
     pub name: &'static str,
-    /// The member currently cannot do a part of its job. If false, the condition is only a warning.
+    /// Whether the member cannot do a part of its job in this condition. If false, the condition is only a warning.
     pub is_error: bool,
     check: Check,
 }

@@ -9,8 +9,8 @@ use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// A refusal counts as recent for this many checks. They span a minute, so that every Prometheus scrape sees the
-/// refusal.
+/// A refusal counts as recent for this many checks. These checks span a minute, so that every Prometheus scrape sees
+/// the refusal.
 const RECENT_CHECKS: usize = 60;
 /// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
@@ -21,7 +21,7 @@ pub(crate) struct Monitor {
     states: Vec<ConditionState>,
     /// The total refusal counts at the most recent checks, oldest first.
     refusals: VecDeque<Refusals>,
-    /// The applied index, and the time since which it has not changed. `None` unless writes are pending.
+    /// The applied index, and when pending writes began to wait for it to advance. `None` if no writes are pending.
     commit_wait_start: Option<(Index, Time)>,
 }
 

@@ -1,7 +1,7 @@
 //! An open handle to a data directory. Files are accessed relative to the handle, not by path.
 //!
 //! A path can lead to a different directory later: after the directory is deleted and created again, or when another
-//! file system is mounted there. A process that used paths would then write into a foreign directory. The handle always
+//! file system is mounted there. A process that used paths would then write into the wrong directory. The handle always
 //! leads to the locked directory, even if that directory is moved. Once the directory is deleted, operations fail.
 
 use iosdb_core::FileId;

@@ -52,7 +52,7 @@ pub(super) fn subdirectories(path: &Path) -> [Step; 2] {
     [LOG, SNAPSHOTS].map(|name| Step::CreateDirectory(path.join(name), 0o700))
 }
 
-/// The steps that mark the directory as being formatted.
+/// The steps that mark the directory with an empty temporary identity file, which shows that formatting has begun.
 pub(super) fn mark(path: &Path) -> [Step; 2] {
     [Step::Write(path.join(TEMPORARY_IDENTITY), Vec::new()), sync(path)]
 }

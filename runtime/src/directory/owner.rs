@@ -2,9 +2,8 @@
 //!
 //! Files get owner-only permissions, so a service that runs as another user cannot open files that root has left in the
 //! data directory. Therefore root is not allowed to run a member in the directory of another user. Root may run one-off
-//! commands there, such as a restore, because the owner might be unable to run them, for example if the owner is a
-//! systemd dynamic user. After such a command, the owner of the directory also owns the files that the command has
-//! written.
+//! commands there, such as a restore, because some owners cannot run commands (a systemd dynamic user, for example).
+//! Afterwards, the files that such a command has written are handed over to the owner of the directory.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
 use rustix::{

@@ -25,7 +25,7 @@ fn configuration() -> Configuration {
 /// The content of the identity file after formatting.
 fn identity() -> Vec<u8> {
     let [DiskAction::Create { size, head, .. }] = &journal::format(N0, DiskNonce(1), &configuration())[..] else {
-        panic!("a directory is formatted by its identity alone")
+        panic!("formatting must create only the identity file")
     };
     assert_eq!(head.len() as u64, *size);
     head.to_vec()
@@ -144,8 +144,8 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
             init_and_open(root.path(), &format!("{length} zeros as {name}"));
         }
     }
-    // Formatting never overwrites a damaged identity. Once a node has run, formatting does not overwrite a truncated
-    // one either.
+    // Formatting never overwrites an identity with corrupt bytes. It overwrites a truncated identity only if no node
+    // has run in the directory.
     let root = tempfile::tempdir().unwrap();
     drop(make(root.path()).unwrap());
     fs::write(root.path().join(IDENTITY), [0x5a; 100]).unwrap();

@@ -4,8 +4,8 @@
 //! the last block of the previous group commit. This module keeps that block's content in memory.
 //!
 //! *Why this damages no durable record.* A crash may leave any part of a write undone. A rewritten block contains every
-//! earlier byte unchanged. So wherever the rewrite is torn, between sectors or within one, the old bytes read the same;
-//! only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
+//! earlier byte unchanged. So the old bytes survive a torn rewrite, whether it is torn between sectors or within one.
+//! Only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
 //! rewrites a sector, the sector may become unreadable, together with the old records in it. Recovery recognizes a
 //! damaged record by its id slot, which is a second copy of the record's header, and repairs the record from peers. But
 //! unless `seal = "eager"`, the newest records have no id slots yet, so recovery mistakes their damage for a torn
@@ -58,8 +58,8 @@ impl DirectFile {
     }
 
     /// Writes `run`, a list of adjacent pieces. `buffered` is the same file, opened without `O_DIRECT`. It is used to
-    /// read the rest of a block that the run covers only in part. That block is usually in the page cache, from when
-    /// the file was zeroed or read for reuse.
+    /// read the rest of a block that the run covers only in part. That block is usually in the page cache, because
+    /// the file was zeroed earlier, or was read before its reuse.
     pub(super) fn write_run(&mut self, buffered: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first_block, last_block) = (begin - begin % BLOCK_BYTES as u64, end - end % BLOCK_BYTES as u64);

@@ -32,17 +32,17 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 /// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing doubles
 /// the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an update writes
-/// about this many bytes.
+/// about 4 KiB.
 ///
-/// The id table is zeroed even then. Otherwise the file has two unwritten ranges, its extents no longer fit into an
-/// inode of ext4, and each sync writes one more block.
+/// The id table is zeroed even then. Otherwise the file would have two unwritten ranges. Its extents would then not fit
+/// into an ext4 inode, and each sync would write one more block.
 const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
 /// The moving average of the group commit size covers about this many group commits.
 const AVERAGED_COMMITS: usize = 64;
 
-/// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
-/// blocks of a folio on every later write into it. With larger writes, those checks took 2.5% of the time of a single
-/// put.
+/// The number of zero bytes per write call. The page cache keeps the data of one call in one folio (a group of pages).
+/// Every later write into a folio checks all its blocks. With larger folios, those checks took 2.5% of the time of a
+/// single put.
 const FOLIO_BYTES: usize = 16 << 10;
 
 /// Maximum number of files kept open: the current segment, the identity, a snapshot and one more.
@@ -311,7 +311,7 @@ impl Files {
         }
     }
 
-    /// Reads data that a peer lacks. An error affects only that peer.
+    /// Reads data that is to be sent to a peer. An error affects only that peer.
     fn read(&self, id: FileId, offset: u64, length: u64) -> DiskResult {
         let read = || {
             let mut bytes = Vec::new();
@@ -377,8 +377,8 @@ impl Files {
 }
 
 impl OpenFile {
-    /// Writes pieces. Data beyond the file's length always goes through the page cache, because writing whole blocks
-    /// would make the file too long.
+    /// Writes each piece at its offset. Data beyond the file's length always goes through the page cache, because
+    /// direct I/O writes whole blocks and would make the file too long.
     fn write(&mut self, writes: &[(u64, Bytes)]) -> io::Result<()> {
         let mut runs = writes.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next);
         match &mut self.direct {

@@ -33,7 +33,7 @@ pub(super) struct HealthState {
     pub(super) average_commit_bytes: usize,
     /// All files that must exist.
     pub(super) expected_files: BTreeSet<FileId>,
-    /// Why all writes are blocked, according to the watcher thread.
+    /// The reason for which the watcher thread has blocked all writes. `None` if writes are not blocked.
     pub(super) block_reason: Option<Storage>,
     /// For each file whose operation is being retried, the reason why the operation failed.
     pub(super) retry_causes: BTreeMap<FileId, Storage>,

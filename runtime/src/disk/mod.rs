@@ -51,7 +51,7 @@ use watch::{Watch, has_stalled};
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
-/// The result of an operation, and for a write its duration.
+/// The result of an operation. For a write, it includes the duration.
 type Completion = (OpId, DiskResult, Option<Span>);
 
 /// The workers of a data directory and their outstanding operations.
@@ -125,7 +125,7 @@ impl Disk {
         self.health.is_blocked()
     }
 
-    /// Whether the data directory accepts writes, or why not.
+    /// Whether the data directory accepts writes, and if not, the reason.
     pub fn storage(&self, now: Time) -> Storage {
         let workers = [&self.journal, &self.layout];
         let is_stalled = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
@@ -151,8 +151,8 @@ impl Disk {
         let jobs = worker.jobs.as_ref().expect("a job queue is closed only when `Disk` is dropped");
         jobs.send((op, action)).expect("a worker runs until its job queue is closed");
         if kind == WorkerKind::Journal {
-            // The kernel may have scheduled the worker on this processor, although others are idle. Yielding lets the
-            // worker start the write before the loop executes a large batch.
+            // The kernel may have scheduled the worker on this processor, even if other processors are idle. Yielding
+            // lets the worker start the write before the loop executes a large batch.
             std::thread::yield_now();
         }
     }

@@ -50,9 +50,9 @@ impl SyncTimes {
         }
     }
 
-    /// The 99th percentile of the last few thousand group commits, or the second longest duration if there were only a
-    /// few. The result is rounded up to the bound of its bucket, but never above the longest duration. Zero without any
-    /// group commit.
+    /// The 99th percentile of the last few thousand group commits, or zero if there are none. With 3 to 99 samples, the
+    /// slowest one is ignored. The result is rounded up to the bound of its bucket, but never above the longest
+    /// duration.
     pub fn p99(&self) -> Span {
         let recent_count = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent_count).sum();

@@ -17,8 +17,8 @@
 //! the modification time of the directory; that call blocks while the file system is frozen. Every fifth check also
 //! syncs the directory; that call waits for the device.
 //!
-//! The thread checks once a second. A check blocks while the file system hangs, so no other thread waits for this
-//! thread, not even at shutdown.
+//! The thread checks once a second. No other thread ever waits for it, not even at shutdown, because a check blocks
+//! while the file system hangs.
 
 use super::{STALL_TIMEOUT, health::DiskHealth};
 use crate::directory::{Directory, Folder};
@@ -113,7 +113,7 @@ fn describe_lost_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     })
 }
 
-/// If the directory is gone, describes the current state of its path.
+/// If the directory is gone, describes what is at its original path now.
 fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
     // A rename while `is_lost` runs can look like a loss, so `is_lost` must be true three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
@@ -148,7 +148,7 @@ pub(super) fn is_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle)
 }
 
-/// Whether an open file still has its name. Checked after each write, before it is acknowledged.
+/// Whether an open file still has its name. Checked after each write, before the write is acknowledged.
 pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
     if link_count(file).is_some_and(|links| links > 0) {
         return Ok(true);

@@ -16,14 +16,14 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 /// The maximum number of questions that wait for this member's workers. Further ones get no answer.
 const QUESTIONS_MAX: usize = 32;
 
-/// A question to this member.
+/// A survey question that this member has received, but not answered yet.
 pub(super) struct Question {
     from: NodeId,
     number: u64,
     topic: Topic,
     caller: Caller,
     connections: Vec<ConnectionStatus>,
-    /// Closed once all workers that were asked have listed their connections.
+    /// Receives a list of connections from each worker that was asked. The channel closes after the last list.
     lists: Receiver<Vec<ConnectionStatus>>,
 }
 
@@ -60,8 +60,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Lets the node check the rights of a client. If the node admits the request, the node's response is dropped and
-    /// the survey is queued. The client gets its answer when the survey ends.
+    /// Lets the node check the rights of a client. The node admits the request by responding with `Survey`. That
+    /// response is dropped, and the survey is queued. The client gets its answer when the survey ends.
     #[cold]
     fn admit_survey(&mut self, now: Time, survey: SurveyRequest) {
         let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);

@@ -13,8 +13,8 @@ pub(super) struct Check {
 /// The checks that must pass for the member to serve clients and to count in a quorum.
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
-    // A learner has no vote. If it reported ready, a rolling restart would stop another member, and the cluster would
-    // lose its quorum.
+    // A learner has no vote. If it reported that it is ready, a rolling restart would go on to stop the next member,
+    // and the cluster could lose its quorum.
     let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;

@@ -32,7 +32,7 @@ pub(super) struct Command {
 /// How to show the reply of the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ReplyFormat {
-    /// Show it as text, as the command line does. The field holds the request, which is needed to interpret the reply.
+    /// Show the reply as text, as the command line does. The field is the request, needed to interpret the reply.
     Text(Bytes),
     /// Show the value that was read, as the plain body.
     Value,

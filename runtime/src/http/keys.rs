@@ -82,7 +82,7 @@ pub(super) fn value(reply: &Bytes) -> Response {
     }
 }
 
-/// The response to a write that was executed at `revision`, or whose precondition failed.
+/// The response to a write: 200 with `revision`, or 412 if the precondition failed.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first_outcome(reply)) {
         (Ok(Reply::Brief(BriefReply::Done { succeeded })), _) | (_, Some(OperationReply::Branch { succeeded, .. })) => {

@@ -1,6 +1,6 @@
 //! The HTTP routes outside etcd's API: health checks and metrics, keys and values, text commands, and the console.
 //!
-//! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
+//! [`iosdb_gateway::browsers`] limits which requests a web page may send to a member.
 
 mod checks;
 mod command;

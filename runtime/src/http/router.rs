@@ -17,7 +17,7 @@ use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
 use iosdb_store::auth::AuthRequest;
 use std::collections::BTreeMap;
 
-/// Time after which a command without a response is reported as having an unknown outcome.
+/// If a command gets no response within this time, its outcome is reported as unknown.
 const COMMAND_TIMEOUT: Span = Span::secs(5);
 
 pub(crate) struct Router {

@@ -2,10 +2,10 @@
 //!
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
-//! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
+//! - The host that the cluster's configuration has for that id. A replacement disk on that host may connect too.
 //! - A host that the id had before a change, until the change is complete and [`GRACE_PERIOD`] has passed. A removed
-//!   member keeps its links for two reasons: the new members may need its log, and it stops only if it learns of its
-//!   removal.
+//!   member keeps its links for two reasons: the new members may need its log, and it must learn of its removal in
+//!   order to stop.
 //! - The host in this member's configuration file, but only in two cases: this member is a learner that is catching up,
 //!   or it started during a membership change that is not complete yet. In these cases the file may be its only source
 //!   for the other members' hosts. Afterwards the file is ignored, because it may still list a removed member.
@@ -28,8 +28,8 @@ pub(super) struct Admission {
     /// When `former` is cleared. `None` until the change is complete.
     grace_ends_at: Option<Time>,
     is_changing: bool,
-    /// Whether this member, since its start, has been caught up at a time when no membership change was in progress.
-    /// From then on it sees every change, so `former` gets every removed address.
+    /// Becomes true, and stays true, once this member is caught up while no membership change is in progress.
+    /// From then on the member sees every change, so `former` gets every removed address.
     has_settled: bool,
     pub(super) is_catching_up: bool,
 }
@@ -99,7 +99,7 @@ mod tests {
         all.iter().map(|(id, host)| (NodeId(*id), host.map(|host| format!("{host}:1")))).collect()
     }
 
-    /// A voter whose file lists the hosts a, b and c, and whose cluster has the first two.
+    /// A voter whose file lists the hosts a, b and c, although only a and b are members.
     fn voter() -> Admission {
         let in_file = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
         let mut admission = Admission::new(in_file.collect());
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_admits_only_configured_or_allowlisted_hosts() {
+    fn voter_accepts_only_hosts_of_members_and_hosts_admitted_by_an_operator() {
         let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "admitted")].map(|(id, host)| admits(&voter(), id, host));
         assert_eq!(verdicts, [true, false, false, true]);
     }

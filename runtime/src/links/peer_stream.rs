@@ -77,9 +77,11 @@ impl PeerStream {
         }
     }
 
-    /// Reads up to the byte limit per connection and loop iteration, and appends the resulting events to
-    /// `events`. An unidentified peer must begin with a whole message. Otherwise an unknown sender could send pieces of
-    /// bulk data until the acknowledgements for them fill the send queue.
+    /// Reads from the socket, and appends the resulting events to `events`. One call stops at the byte limit that a
+    /// connection has in each iteration of the event loop.
+    ///
+    /// An unidentified peer must begin with a whole message. Otherwise an unknown sender could send pieces of bulk data
+    /// until the acknowledgements for them fill the send queue.
     pub(super) fn read(
         &mut self,
         now: Time,

@@ -51,8 +51,8 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of accepted connections without a Hello. When another arrives, the oldest such connection of the
-/// busiest host is closed. So a flood from one host cannot interrupt the handshake of a member.
+/// Maximum number of accepted connections without a Hello. When another arrives, the host with the most such
+/// connections loses its oldest one. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
@@ -81,9 +81,9 @@ pub(crate) struct Peers {
     admission: Admission,
     /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
-    /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
+    /// Connections with an event, unread data or an expired deadline. Each is listed once, and may be closed already.
     ready: Vec<u64>,
-    /// Connections with unsent data, without duplicates. Some may be closed already.
+    /// Connections with unsent data. Each is listed once, and may be closed already.
     unsent: Vec<u64>,
     /// A lower bound on all deadlines. The bound is recomputed once that time has passed.
     next_deadline: Time,
@@ -299,8 +299,8 @@ impl Peers {
         (self.next_deadline < Time::NEVER).then_some(self.next_deadline)
     }
 
-    /// Accepts, connects, reads, and closes connections that have timed out. Inputs for the core are appended to
-    /// `inputs`.
+    /// Accepts new connections, dials peers, and reads messages. Also closes connections that have timed out. Inputs
+    /// for the core are appended to `inputs`.
     pub(crate) fn turn(
         &mut self,
         now: Time,
@@ -463,7 +463,7 @@ impl Peers {
     }
 
     fn connect(&mut self, now: Time, peer: NodeId, addresses: &[SocketAddr], registry: &Registry) {
-        // The member may have been removed while its name was resolved.
+        // The member may have been removed while its name was being resolved.
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
@@ -550,6 +550,7 @@ impl Peers {
 
     fn dial_succeeded(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
         self.link_up(now, number, peer, inputs);
+        // The peer still counts as unreachable until its Hello arrives.
         self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
     }
 

@@ -23,7 +23,7 @@ pub(super) struct Reachability {
 struct Peer {
     /// The peer's address, if this member is the one that connects first; `None` if the peer connects first.
     address: Option<String>,
-    /// `None` while a link exists on which the peer has sent a Hello.
+    /// The current outage. `None` while the peer is connected and has sent a Hello on that link.
     outage: Option<Outage>,
     /// Rate-limits the log lines about a flapping link.
     outage_log: LogLimiter,

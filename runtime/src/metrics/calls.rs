@@ -39,7 +39,7 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
     let (mut started, mut ended, mut durations) = (Vec::new(), Vec::new(), Vec::new());
     for (path, counts) in calls.methods() {
         let labels = method_labels(path);
-        // `OK` is always present, because dashboards subtract the ended calls from the started ones.
+        // The series for `OK` exists even at zero, because dashboards subtract the ended calls from the started ones.
         for (code, count) in CODES.into_iter().zip(counts.ended).filter(|(code, count)| *code == "OK" || *count > 0) {
             let labels = [("grpc_code", code.to_owned())].into_iter().chain(labels.iter().cloned());
             ended.push((labels.collect(), ConstCounter::new(count)));

@@ -75,7 +75,7 @@ impl GatewayMetrics {
         self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner).insert(thread, counts);
     }
 
-    /// Sets the metrics in the registry to their sums over all threads. Returns the sum of the calls.
+    /// Sets the metrics in the registry to their sums over all threads. Returns the summed call counts.
     pub(crate) fn sum(&self) -> CallCounts {
         let threads = self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner);
         let sum = |count: &dyn Fn(&Counts) -> u64| threads.values().map(count).sum::<u64>();

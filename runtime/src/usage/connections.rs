@@ -21,7 +21,7 @@ pub(crate) fn part<'w>(
     connections.retain(|connection| viewer.sees(connection.caller.borrowed()));
     let mut watches: Vec<_> = watches.filter(|watch| viewer.sees(watch.caller.borrowed())).collect();
     let (connection_count, watch_count) = (connections.len() as u64, watches.len() as u64);
-    // For the node, an etcd watch belongs to an internal connection of the gateway, not to the client's connection. So
+    // The node sees an etcd watch on an internal connection of the gateway, not on the client's connection. So
     // watches are matched to clients by the caller's address.
     let mut watches_by_address = BTreeMap::new();
     for run in watches.chunk_by(|one, other| one.caller == other.caller) {

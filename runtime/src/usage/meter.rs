@@ -1,9 +1,9 @@
 //! Counts the requests that reach the node, by client and by prefix. The requests of all protocols and all threads pass
 //! through here.
 //!
-//! Three counts of a client include every request: requests, writes and received bytes. The other counts need a request
-//! to be *followed*: decoded, and remembered until its response. Following every request of a busy client would be too
-//! slow, so those counts are estimated from a random sample.
+//! Three counts of a client include every request: requests, writes and received bytes. For the other counts, the meter
+//! must *follow* a request: decode it, and remember it until its response. Following every request of a busy client
+//! would be too slow, so those counts are estimated from a random sample.
 
 use super::{shortened, sketch::Sketch};
 use hashbrown::HashTable;
@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The totals cover the current window and the one before it.
 const WINDOW: Span = Span::secs(5);
-/// In each window, a client's requests are all followed up to this number. After that, one request in [`SAMPLE_WEIGHT`]
-/// is followed.
+/// The meter follows all requests of a client until the client has sent this many in the current window. After that,
+/// the meter follows one request in [`SAMPLE_WEIGHT`].
 const UNSAMPLED_MAX: u64 = 1000;
 const SAMPLE_WEIGHT: u64 = 64;
 /// Once all clients together have sent this many requests in one window, [`BUSY_UNSAMPLED_MAX`] replaces
@@ -54,7 +54,7 @@ pub(super) struct Counts {
     pub(super) latency_max_us: u64,
 }
 
-/// The counts of the last `span`. Each client is represented by one of its recent requests.
+/// The counts for the period of length `span` that ends now. Each client is represented by one of its recent requests.
 pub(crate) struct Totals {
     pub(super) span: Span,
     pub(super) clients: Vec<(Arc<Sample>, Counts)>,
@@ -73,7 +73,7 @@ struct Followed {
     id: u64,
     client: u64,
     sample: Arc<Sample>,
-    /// The number of requests for which this one stands.
+    /// How many requests this request represents in the counts: 1, or [`SAMPLE_WEIGHT`] if it was sampled.
     weight: u64,
     arrived_at: Time,
 }
@@ -143,8 +143,8 @@ impl Meter {
             let (_, counts) = prefixes.add(hash, request.weight, || (prefix.into(), Counts::default()));
             counts.add_requests(request.weight, is_write, bytes);
         }
-        // Only a request with a payload becomes the client's recent request. The last request of a short-lived client
-        // is about its session, and would say nothing about the client's work.
+        // Only a request with a payload replaces the request that represents the client. Otherwise a short-lived client
+        // would be represented by its last request, which only concerns its session and says nothing about its work.
         if let Some((recent, _)) = clients.get_mut(request.client).filter(|_| bytes > 0) {
             *recent = request.sample.clone();
         }
@@ -217,8 +217,8 @@ impl Meter {
         }
     }
 
-    /// Of the followed requests that were answered since the last call, the one that probably took longest. Range
-    /// requests rank first, and then the longest reply wins.
+    /// Of the followed requests that were answered since the last call, the one that probably took longest. A range
+    /// request ranks above any other request. Among requests of equal rank, the one with the longest reply wins.
     pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
         self.heaviest.take().map(|(sample, _)| sample)
     }
@@ -307,8 +307,8 @@ impl Sample {
         self.key.as_ref().map(|key| key.escape_ascii().to_string())
     }
 
-    /// The prefixes under which the request is counted. If its key has no such prefix, the request is counted under the
-    /// empty prefix.
+    /// The prefixes under which the request is counted. If its key has no prefix that ends a level (see [`levels`]),
+    /// the request is counted under the empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
             let mut levels = levels(key, 0).take(LEVELS_MAX);

@@ -1,8 +1,8 @@
-//! Who uses this member: the data of `ios top` and `ios clients`. No code here has a clock or a socket.
+//! The data of `ios top` and `ios clients`, which show who uses this member. No code here has a clock or a socket.
 //!
-//! Each member computes its answer to a [survey](crate::survey), called its *part*. The member that the client has
-//! asked *merges* the parts. Parts and results are the messages of `usage.proto`, so members of different versions can
-//! read each other's parts.
+//! Each member computes its answer to a [survey](crate::survey), called its *part*. The member that received the
+//! client's request *merges* the parts. Parts and results are the messages of `usage.proto`, so members of different
+//! versions can read each other's parts.
 
 pub(crate) mod connections;
 mod meter;
@@ -38,6 +38,7 @@ impl<'a> Viewer<'a> {
         Self { user, may_monitor: may(Action::Use(Right::Monitor)), may }
     }
 
+    /// Whether the viewer may see the activity of `client`.
     fn sees(&self, client: CallerRef<'_>) -> bool {
         self.may_monitor || self.user.is_some() && self.user == client.user()
     }
@@ -59,7 +60,7 @@ fn or_empty(field: Option<impl ToString>) -> String {
     field.map(|field| field.to_string()).unwrap_or_default()
 }
 
-/// Keeps the first `count` items in the order of `rank`, sorted.
+/// Keeps only the `count` items with the lowest `rank`, and sorts them by rank.
 fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> R) {
     if items.len() > count {
         items.select_nth_unstable_by_key(count, &rank);

@@ -1,4 +1,4 @@
-//! Finds the heavy hitters of a stream in a fixed amount of memory and time.
+//! Finds the heavy hitters of a stream: the items with the most weight. Memory and the time per item are fixed.
 //!
 //! The hash of an item selects a bucket, and each bucket runs the Space-Saving algorithm: a new item replaces the
 //! lightest one, and inherits its weight. So an item with more than an eighth of the weight of its bucket is always
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_heavy_hitter_is_found_among_many_items_and_none_is_overrated() {
+    fn a_late_heavy_hitter_is_found_among_many_items_and_no_count_is_too_high() {
         let item = |number: u64| if number >= 50_000 && number.is_multiple_of(100) { 0 } else { number + 1 };
         let sketch = counted((0..100_000).map(|number| hash_words([item(number)])));
         assert_eq!(sketch.iter().count(), BUCKETS * BUCKET_SIZE);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heavy_hitter_displaces_earlier_ones_even_if_all_share_its_bucket() {
+    fn a_heavy_hitter_displaces_earlier_items_even_if_all_items_share_one_bucket() {
         let earlier = (0..800).map(|number| 1 + number % 8);
         let later = (1000..5000).map(|number| if number % 4 == 0 { 9 } else { number });
         let mut sketch = counted(earlier.chain(later).map(|item| item * BUCKETS as u64));

@@ -13,8 +13,8 @@ fn at(ms: u64) -> Time {
     Time::ZERO + Span::millis(ms)
 }
 
-/// Counts a request on the connection that `port` identifies, and its response at 2 ms: 10 bytes, or `refusal` if that
-/// is set.
+/// Counts a request and its response on the connection of `port`. The response is sent at 2 ms. It has 10 bytes, or is
+/// `refusal` if that is set.
 fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, refusal: Option<Refusal>) {
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };

@@ -66,8 +66,8 @@ fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
 
 fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     let caller = recent.caller.borrowed();
-    // A shortened key is only a prefix of the real key, so the viewer needs the right to read all keys with that
-    // prefix.
+    // A key of `KEY_BYTES_MAX` bytes may have been truncated. The real key is then unknown, so the viewer needs the
+    // right to read all keys with that prefix.
     let is_readable =
         |key: &&[u8]| if key.len() < KEY_BYTES_MAX { viewer.reads(Keys::One(key)) } else { viewer.reads_prefix(key) };
     TopClient {

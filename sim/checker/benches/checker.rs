@@ -84,7 +84,7 @@ fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) 
     }
     if let Some((worst, name)) = ratios.iter().copied().max_by(|one, two| one.0.total_cmp(&two.0)) {
         let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
-        println!("of the other checker's times: geometric mean {mean:.4}, at most {worst:.4} ({name})");
+        println!("ratio to the other checker's times: geometric mean {mean:.4}, at most {worst:.4} ({name})");
     }
 }
 

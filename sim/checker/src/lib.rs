@@ -14,8 +14,8 @@
 //! assert!(matches!(iosdb_checker::check(&history), iosdb_checker::Verdict::Illegal(_)));
 //! ```
 //!
-//! [`history`] records and parses histories, also those of other systems. An [`Illegal`] verdict lists a few operations
-//! that contradict each other, and [`picture`] draws them.
+//! [`history`] records and parses histories, including those of other systems. An [`Illegal`] verdict lists a few
+//! operations that contradict each other, and [`picture`] draws them.
 
 pub mod history;
 mod linearize;

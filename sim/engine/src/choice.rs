@@ -10,7 +10,7 @@
 
 use iosdb_core::Span;
 
-/// The kind of a decision. Two streams never share a key, whatever their words are.
+/// The kind of a decision. It is part of the key, so equal words in different streams give independent results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u64)]
 pub enum Stream {
@@ -51,7 +51,7 @@ pub enum Stream {
     Sample,
     /// Whether and how a frame is corrupted in transit.
     Damage,
-    /// The priority of a link's or a sender's messages.
+    /// The priority of the messages on one link, or from one sender.
     Priority,
     /// Whether a full disk also lacks space for new directory entries.
     DirectorySpace,

@@ -20,7 +20,7 @@ pub enum LeaderFault {
 pub enum Milestone {
     /// A new leader accepts writes.
     Leader,
-    /// Every client began a write at the moment of the fault, and all these writes have been answered.
+    /// Every client has an answer to the write that it began at the moment of the fault.
     Writes,
 }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 thread_local! {
-    /// The message of the current panic on this thread, while a run is guarded.
+    /// The message of this thread's last panic in the guarded run, or empty if there was none. `None` outside of a run.
     static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 

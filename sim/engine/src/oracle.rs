@@ -71,14 +71,14 @@ oracles! {
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
-    /// The run is a run of the proved model (`docs/proof.md`): each step of a member is an action whose guards hold.
+    /// The proved model (`docs/proof.md`) allows this run: each step of a member is an action whose guards hold.
     /// Checked only in scenarios with the directive `refinement`.
     Refinement = "refinement",
     /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress
     /// notification never arrives ahead of the events that it covers. The watch ends only if compaction removes events
     /// that it has not yet received.
     Watch = "watch",
-    /// A lock, an election or a semaphore has no more holders than permits. A lease lasts at least as long as its
+    /// A lock, an election or a semaphore never has more holders than it allows. A lease lasts at least as long as its
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock",
@@ -128,10 +128,10 @@ oracles! {
     /// A backup has the keys and leases of its cluster. A restored cluster has them too, repeats no revision or id, and
     /// refuses the sessions, leases and watches of the old cluster.
     Restore = "restore",
-    /// A leader accepts exactly the changes after which the cluster is available. A refused change has no effect, and
-    /// a change that is shown as done needs no removed disk.
+    /// A leader accepts a configuration change if and only if the cluster would stay available. A refused change has no
+    /// effect. Once a change is shown as done, the cluster no longer needs any disk that the change has removed.
     Change = "change",
-    /// A member with a wrong state stops soon after members next compare their state hashes, and no other member stops.
+    /// A member with a wrong state stops soon after the next comparison of state hashes, and no other member stops.
     Divergence = "divergence",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",
@@ -188,13 +188,13 @@ pub struct Violation {
     pub oracle: Oracle,
     /// The simulated time at which it was detected.
     pub time: Time,
-    /// One sentence with the observation and the fact that it contradicts.
+    /// One sentence that says what was observed, and which fact this observation contradicts.
     pub text: String,
 }
 
 impl Violation {
     /// The text without members, views, indexes and contents, so that one defect gives the same string in every run.
-    /// Empty for an oracle that checks a whole run, so that all violations of such an oracle count as one property.
+    /// Empty for an oracle that checks a whole run, so that all violations of such an oracle count as the same defect.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();

@@ -135,7 +135,7 @@ counters! {
     DisksReplaced: Fault = "disks_replaced",
     /// Disks that lost data they had reported as synced.
     SyncsForgotten: Fault = "syncs_forgotten",
-    /// Restores of an old disk copy when the peers already knew a later incarnation.
+    /// Restores of an old disk copy that the peers could detect, because they knew a later incarnation.
     OldCopiesDetectable: Fault = "copies_known",
     /// Restores of an old disk copy that nobody could detect.
     OldCopiesUndetectable: Fault = "copies_unseen",
@@ -168,7 +168,7 @@ counters! {
     /// Members whose links or disk lost capacity.
     MembersThrottled: Fault = "narrowed",
 
-    /// Rot that the fault budget did not allow.
+    /// Rot or a wiped disk that the fault budget did not allow.
     RotRefused: Protocol = "rot_refused",
     /// False sync reports that the fault budget did not allow.
     LiesRefused: Protocol = "lies_refused",
@@ -196,7 +196,7 @@ counters! {
     Accepted: Protocol = "accepted",
     /// Batches found to be chosen by the leader or a delegate.
     Chosen: Protocol = "chosen",
-    /// Batches chosen while an earlier index was not.
+    /// Batches chosen while an earlier index was not yet chosen.
     ChosenOutOfOrder: Protocol = "chosen_out_of_order",
     /// Batches that nodes learned to be committed.
     Committed: Protocol = "committed",
@@ -252,7 +252,7 @@ counters! {
     EpochsEntered: Protocol = "epochs_entered",
     /// Segments removed because a snapshot covers them.
     SegmentsRemoved: Protocol = "segments_removed",
-    /// Segments reused for new ones.
+    /// Old segment files that were reused as new segments.
     SegmentsReused: Protocol = "segments_reused",
     /// Ignored messages from peers.
     Ignored: Protocol = "ignored",
@@ -260,11 +260,11 @@ counters! {
     LinksRefused: Protocol = "links_refused",
     /// Leader reads received.
     LeaderReads: Protocol = "reads_noted",
-    /// Read index requests of participants that leaders answered.
+    /// Participants' requests for a read index that a leader answered.
     ReadIndexes: Protocol = "read_indexes",
     /// Quorum reads answered by a phase 1 quorum.
     QuorumReads: Protocol = "quorum_reads",
-    /// Quorum reads that then had to wait for the log.
+    /// Quorum reads that had to wait for the log after the quorum had answered.
     QuorumReadsWaited: Protocol = "quorum_reads_waited",
     /// Leader reads answered under a lease.
     LeaseReads: Protocol = "lease_reads",
@@ -276,7 +276,7 @@ counters! {
     Watches: Protocol = "watches",
     /// Events that clients got.
     WatchEvents: Protocol = "watch_events",
-    /// Watches that ended because events that they had not received were compacted.
+    /// Watches that ended because compaction had removed events before their delivery.
     WatchesCompacted: Protocol = "watches_compacted",
     /// How often a client got the lock, the leadership or a permit.
     LocksTaken: Protocol = "locks_taken",
@@ -286,7 +286,7 @@ counters! {
     Repeated: Protocol = "repeated",
     /// Client sessions that expired.
     SessionsExpired: Protocol = "sessions_expired",
-    /// Starts that nodes refused because their disk was too damaged.
+    /// Times that a node refused to start because its disk was too damaged.
     OpensRefused: Protocol = "opens_refused",
     /// Nodes that stopped themselves because of a fault.
     Fenced: Protocol = "fenced",

@@ -35,10 +35,11 @@ const RERUN_PER_MILLION: u32 = 20_000;
 /// Maximum number of runs used to measure the share of time spent in checks.
 const MEASURED_RUNS_MAX: u64 = 64;
 
-/// One part of a range of seeds that is divided into `of` parts: the seeds at offsets `index`, `index + of`, and so on.
+/// One part of a range of seeds. The field `of` is the number of parts. This part has the seeds at offsets `index`,
+/// `index + of`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shard {
-    /// The number of this shard, from 0 to `of` - 1.
+    /// The number of this shard, from 0 to `of - 1`.
     pub index: u64,
     pub of: u64,
 }

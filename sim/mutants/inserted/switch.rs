@@ -43,7 +43,7 @@ fn init_or_count(mutant: u32, is_infecting: bool) -> bool {
     }
     let before = COUNTS[mutant as usize].load(Relaxed);
     COUNTS[mutant as usize].store(before.max(1) + u64::from(is_infecting), Relaxed);
-    // A crate's tests do not call `take_counts`, so the first infection is logged at once.
+    // A crate's tests do not call `take_counts`, so each mutant's first infection is written to a file at once.
     if is_infecting
         && before <= 1
         && let Some(path) = std::env::var_os("IOS_MUTANT_LOG")

@@ -63,7 +63,8 @@ impl<'a> Builder<'a> {
         Ok(built.into_iter().next().ok_or("cargo built no simulator")?.path)
     }
 
-    /// Builds the tests of a package without optimisation, because they run only for the few surviving mutants.
+    /// Builds the tests of a package without optimisation. Their speed matters little, because they run only for the
+    /// few surviving mutants.
     pub fn tests(&mut self, package: &str) -> Result<Vec<Executable>, String> {
         self.build(&["test", "--no-run", "--tests", "-p", package, "--profile", "mutant-tests"])
     }

@@ -45,11 +45,11 @@ enum Command {
         /// The number of mutants
         #[arg(long, value_name = "N")]
         size: usize,
-        /// Draw none of the mutants in this sample
+        /// Exclude the mutants of this earlier sample
         #[arg(long, value_name = "FILE")]
         except: Option<PathBuf>,
     },
-    /// Copy a sample without its results, to measure the same mutants in other code
+    /// Copy a sample without its results, to measure the same mutants in another version of the code
     Repeat { from: PathBuf, to: PathBuf },
     /// Test the mutants of samples with the simulator, and the survivors with the tests of their own crate
     Run(RunArgs),

@@ -48,8 +48,9 @@ pub struct Mutant {
     switch: Switch,
 }
 
-/// The text that puts an expression behind a switch. `@` stands for the module of the switches, `#` for the number of
-/// the mutant. The expression itself is not repeated, so switches can be nested.
+/// The text that is inserted around an expression, so that its mutation can be turned on at run time. `@` stands for
+/// the module of the switches, `#` for the number of the mutant. The expression itself is not repeated, so switches can
+/// be nested.
 #[derive(Clone, Debug)]
 struct Switch {
     prefix: &'static str,

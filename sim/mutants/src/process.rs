@@ -11,7 +11,8 @@ const MEMORY_MAX_KIB: u64 = 3 << 20;
 /// A program's time limit is its expected duration times this factor, plus [`GRACE_SECONDS`].
 const SLOWDOWN_FACTOR_MAX: f64 = 5.0;
 const GRACE_SECONDS: f64 = 2.0;
-/// The expected duration of a survey. No mutant is active in a survey, so any generous value will do.
+/// The expected duration of a survey, which is a run with no mutant active. No mutant can make such a run hang, so any
+/// generous value will do.
 pub const SURVEY_SECONDS: f64 = 3600.0;
 const SIGXCPU: i32 = 24;
 

@@ -8,14 +8,14 @@ use crate::{
 };
 use std::{collections::BTreeMap, path::Path};
 
-/// The name and description of each committed sample. The page lists the survivors of all but the last.
+/// The name and description of each committed sample. The page lists the survivors of each, except for `before`.
 const SAMPLES: [(&str, &str); 3] = [
     ("fresh", "Mutants that were drawn after the work on the survivors of `before`, and run once"),
     ("after", "The mutants of `before`, in later code. Its authors could see which of them had survived"),
     ("before", "Commit 3c2a12ac, in which the simulator did not run the gateway"),
 ];
 
-/// The kinds of reasons in `reasons.txt`. A mutant whose reason is of the first kind does not change behaviour.
+/// The kinds of reasons in `reasons.txt`. `equivalent` must come first. It means that behaviour is unchanged.
 const REASON_KINDS: [&str; 5] = ["equivalent", "speed", "diagnostics", "harmless", "gap"];
 
 /// The start of the line with the score in `sim/PLANTED.md`. `sim planted` keeps that line.
@@ -139,7 +139,7 @@ fn survivors(sample: &Sample, reasons: &Reasons) -> String {
     text
 }
 
-/// The page of the planted bugs, with the score as its first paragraph.
+/// Returns `page` (the text of `sim/PLANTED.md`) with the score right after its title. An older score is removed.
 fn with_score(page: &str, score: &Score) -> String {
     let line = format!(
         "{SCORE_PREFIX} a program drew {} fresh mutants, including {} without any effect. Of the others, \

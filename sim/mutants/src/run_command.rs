@@ -16,7 +16,7 @@ use std::{
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// The samples. Each result is saved at once, so the same command resumes an interrupted run
+    /// The sample files. Each result is saved at once, so the same command resumes an interrupted run
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Survey this many seeds, besides the committed scenarios
@@ -28,7 +28,7 @@ pub struct RunArgs {
     /// Simulate this many events for each mutant. A later run with a larger budget continues with the survivors
     #[arg(long, value_name = "N", default_value_t = 500_000)]
     events: u64,
-    /// Start no further test for a survivor after this many seconds. With 0, no tests are built
+    /// Time limit for running a crate's tests on one survivor; no test starts after it. With 0, no tests are built
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     test_seconds: f64,
     /// The cargo profile of the simulator. `dev` builds in half the time, and runs at a third of the speed

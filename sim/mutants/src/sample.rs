@@ -123,7 +123,7 @@ impl fmt::Display for Row {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sample {
-    /// The wanted number of mutants. Until the first build there are more rows, because some mutants will not compile.
+    /// The wanted number of mutants. Until the first build, `rows` has spare mutants, because some will not compile.
     pub size: usize,
     /// The digest of the survey that the results belong to. It is empty before the first run.
     pub survey_digest: String,

@@ -1,5 +1,6 @@
-//! Tests mutants with the simulator. A survey, with no mutant active, records which runs each mutant would *infect*. A
-//! mutant infects a run if it changes a value during that run. Only the infected runs are repeated with the mutant.
+//! Tests mutants with the simulator. A mutant *infects* a run if it changes a value during that run. First, a *survey*
+//! performs all runs with no mutant active, and records which runs each mutant would infect. Only those runs are then
+//! repeated with the mutant.
 
 use crate::{
     process::{self, SURVEY_SECONDS},
@@ -14,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// One seed in this many has the profile `beyond`, as in the long sweeps of `.ci/run full`.
 const BEYOND_ONE_IN: u64 = 6;
-/// The number of runs in one process. The number is small, because the time limit of the process grows with it, and a
-/// mutant with an endless loop uses up that whole limit.
+/// The number of runs in one process. More runs need a longer time limit, and a mutant with an endless loop uses up
+/// the whole limit. So the number is small.
 const BATCH_RUNS: usize = 16;
 
 /// A line of the worker's output: events, digest, seconds, violated oracle, and infections per reached mutant.

@@ -8,7 +8,7 @@ pub type SymbolId = usize;
 /// A position in [`Model::variables`]. No variable is bound again within its own scope.
 pub type VariableId = usize;
 
-/// Definitions do not appear here, because the parser expands them.
+/// The declarations of a model file. Its definitions do not appear here, because the parser expands them.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub sorts: Vec<Sort>,
@@ -61,8 +61,8 @@ pub struct Variable {
 pub struct Named {
     pub name: String,
     pub formula: Formula,
-    /// The invariants and lemmas that contain an `exists` and are needed to prove this formula. Universal ones are
-    /// always assumed.
+    /// The invariants and lemmas that contain an `exists` and are needed to prove this formula. Those without an
+    /// `exists` are always assumed, and need not be listed.
     pub using: Vec<String>,
 }
 

@@ -46,7 +46,7 @@ struct Parser<'a> {
     sorts_of_variables: BTreeMap<&'a str, SortId>,
     definitions: BTreeMap<&'a str, (Vec<VariableId>, Formula)>,
     scope: Vec<VariableId>,
-    /// The free variables of the current statement. `None` where a free variable is an error.
+    /// The free variables of the current statement. `None` outside a statement, where free variables are errors.
     free: Option<Vec<VariableId>>,
 }
 
@@ -337,7 +337,8 @@ fn joined(join: fn(Vec<Formula>) -> Formula, mut parts: Vec<Formula>) -> Formula
     if parts.len() == 1 { parts.remove(0) } else { join(parts) }
 }
 
-/// No quantifier captures a variable of `values`, because each quantifier of the text has variables of its own.
+/// Replaces variables in `formula` with their terms in `values`. No quantifier can capture a variable of those terms,
+/// because each quantifier in the model's text gets its own variable ids.
 fn substitute(formula: &mut Formula, values: &BTreeMap<VariableId, Term>) {
     match formula {
         Formula::Holds(_, arguments) => arguments.iter_mut().for_each(|term| substitute_term(term, values)),

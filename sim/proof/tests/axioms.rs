@@ -8,7 +8,7 @@ use iosdb_proof::{
     parser::parse,
 };
 
-/// The window of epoch e is e + 1.
+/// Interprets the model's symbols over the numbers 0 to 6. Epoch `e` has the window size `e + 1`.
 struct Numbers<'a>(&'a Model);
 
 impl Interpretation for Numbers<'_> {

@@ -99,8 +99,7 @@ impl Bench {
                 &out_dir,
                 figures.as_deref(),
             )?;
-            // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
-            // trial.
+            // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
             let trial_failed = result.caught.is_some() == spec.harmless;
             results.push(result);
             if trial_failed {
@@ -194,8 +193,8 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 
-/// Runs seeds on a single processor core until a seed fails. If none fails and `figures` is given, compares the
-/// failover times with the reference figures in that file.
+/// Runs seeds on a single processor core until a seed fails. If none fails and the file `figures` is given, compares
+/// the failover times with the reference figures in that file.
 fn campaign(
     simulator: &Path,
     seeds: std::ops::Range<u64>,

@@ -26,7 +26,7 @@ const TABLE_HEADER: &str = "\
 
 const HARMLESS_HEADING: &str = "\n## Harmless variants\n\nChanges that break no property: every seed must pass.\n\n";
 
-/// The *caught by* cell of a harmless change.
+/// The text in the column *caught by* for a harmless change.
 const NOT_CAUGHT: &str = "nobody";
 /// The prefix of a cell that reports a problem.
 const ERROR_PREFIX: &str = "WRONG: ";
@@ -37,7 +37,7 @@ struct Row {
     name: String,
     /// The spec's `about` and `history`.
     texts: [String; 2],
-    /// The *caught by* cell.
+    /// The text in the column *caught by*.
     caught: String,
     seeds: u64,
     seconds: f64,

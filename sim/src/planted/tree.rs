@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Directories that contain no sources.
+/// Directories that are not copied, because they contain no sources.
 const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
 
 /// Files that the root of a workspace must contain. They are copied too.
@@ -71,8 +71,8 @@ impl Tree {
             }
             workspace_names.push(name);
         }
-        // Files that no longer exist in the workspace must be removed from the copy, because cargo finds some targets
-        // by their location.
+        // Files that no longer exist in the workspace must be removed from the copy. Otherwise cargo would still build
+        // some of them, such as the files in `tests/`.
         for entry in fs::read_dir(&copy)? {
             let entry = entry?;
             if !workspace_names.contains(&entry.file_name()) && entry.file_type()?.is_file() {

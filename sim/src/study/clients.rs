@@ -1,4 +1,4 @@
-//! The clients of a study: each is the real client state machine on its own machine, with one request always pending.
+//! The clients of a study: each is the real client state machine on its own machine, and sends one request at a time.
 
 use super::cluster::{Cluster, Content, Scheduled, WARM_UP};
 use bytes::Bytes;
@@ -62,8 +62,8 @@ impl Cluster<'_> {
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
                 last_request: (0, Time::ZERO),
             });
-            // The first requests are sent after a leader is elected. Otherwise a refused client would move to a member
-            // that accepts its requests and stay there.
+            // The first requests are sent after a leader is elected. An earlier request would be refused, and its
+            // client would move to another member and stay there.
             let earliest = Time::ZERO + Span(WARM_UP.0 / 2);
             let at = earliest + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(client_id)]));
             self.queue.put(at, Class::Ready, Scheduled::BeginOperation { client: client_id });
@@ -199,7 +199,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// The client closes a connection. The member learns of it after all frames that the client sent earlier.
+    /// The client closes a connection. The member learns of this only after the client's earlier frames have arrived.
     fn close_connection(&mut self, connection: ConnectionId) {
         let ClientConnection { client, node, .. } = self.connections[connection.0 as usize];
         self.send(self.setup.nodes + client, node.0, 0, Content::Closed(connection));

@@ -1,8 +1,8 @@
 //! A single measured run: real nodes and real clients on the network of [`super::wires`], in simulated time.
 //!
-//! This driver resembles `World`, and reuses the event queue, disks and clocks of `World`. The only fault is the one in
-//! the setup, and traffic is measured instead of checked. The driver is separate so that the measurements do not slow
-//! down the sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
+//! This driver resembles `World`, and reuses the event queue, disks and clocks of `World`. It injects only the fault
+//! that the setup names, and it measures the traffic instead of checking it. The driver is separate so that the
+//! measurements do not slow down sweeps. Messages are passed unencoded, but are counted at their encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
@@ -69,7 +69,7 @@ pub(super) enum Scheduled {
     Measure,
 }
 
-/// A frame in flight. `from` and `to` are numbers of machines: members come first, then clients.
+/// A frame in flight. `from` and `to` identify machines. Members are numbered first, then clients.
 #[derive(Debug)]
 pub(super) struct Frame {
     pub(super) from: u8,
@@ -78,7 +78,7 @@ pub(super) struct Frame {
     pub(super) content: Content,
 }
 
-/// The content of a frame. Handshakes, resets and closed connections count as zero bytes. An `endpoint` is a position
+/// The content of a frame. Frames that open or end a connection count as zero bytes. An `endpoint` is a position
 /// in the client's list of members. `Closed` tells a member that the client has closed the connection; `Broken` tells a
 /// client that the member's process has died.
 #[derive(Debug)]
@@ -309,7 +309,7 @@ impl<'a> Cluster<'a> {
         self.schedule_timer(id);
     }
 
-    /// Runs one step of a member's node, if one is running, and performs its outputs.
+    /// Runs one step of a member's node and performs its outputs. Does nothing if the node is down.
     fn feed(&mut self, id: NodeId, input: Input) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
@@ -415,8 +415,8 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // If no leader was elected, n0 is treated as the leader. The choice does not matter, because the figures will
-        // show that there was no leader.
+        // If no member leads, n0 is treated as the leader. Any member would do, because the figures will show that
+        // there was no leader.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;

@@ -43,9 +43,10 @@ pub fn mode(study: &Study, name: &str) -> Option<Mode> {
     MODES.iter().find(|mode| mode.name == name && study.plan.modes.contains(mode)).copied()
 }
 
-/// A ratio, and in `at` a description of the cluster in which it was measured.
+/// A measured ratio.
 struct Ratio {
     value: f64,
+    /// Describes the cluster in which the ratio was measured.
     at: String,
 }
 
@@ -56,17 +57,17 @@ fn format_range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// For each cluster size, returns the ratio of a figure between two cells of the grid. `of` computes the figure.
+/// For each cluster size, returns the ratio of a figure between two cells of the grid. `figure` computes the figure.
 /// `cells` selects the numerator's cell and the denominator's cell, each by its phase 2 quorum size and mode. A cluster
 /// size is skipped if either cell is missing, or if a single member is a majority.
-fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
+fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], figure: fn(&Figures) -> f64) -> Vec<Ratio> {
     let value_in = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (phase2_size, mode) = cell?;
-        study.cell(nodes, phase2_size, mode).map(of)
+        study.cell(nodes, phase2_size, mode).map(figure)
     };
     let ratio = |nodes: &u8| {
-        let [one, other] = cells(*nodes);
-        Some(Ratio { value: value_in(*nodes, one)? / value_in(*nodes, other)?, at: format!("n={nodes}") })
+        let [numerator, denominator] = cells(*nodes);
+        Some(Ratio { value: value_in(*nodes, numerator)? / value_in(*nodes, denominator)?, at: format!("n={nodes}") })
     };
     study.plan.nodes.iter().filter(|nodes| Setup::majority(**nodes) > 1).filter_map(ratio).collect()
 }
@@ -82,7 +83,7 @@ fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
         return Vec::new();
     }
     let name = mode.name;
-    // `growth_max` is set exactly for the modes with delegates.
+    // Only the modes with delegates have a `growth_max`, so it identifies them here.
     let better = |gain: f64, ratio: &Ratio| gain > 1.0 + NOISE || mode.growth_max.is_some() && ratio.at == "n=3";
     vec![
         Finding {

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_gap_includes_time_after_last_answer_and_warm_up_is_excluded() {
+    fn warm_up_is_not_counted_and_the_longest_gap_may_follow_the_last_answer() {
         let mut meter = Meter::new(2);
         meter.count_sent(0, 99);
         meter.count_answer(Time(0), Time(5));

@@ -1,9 +1,9 @@
 //! The study: measures the cost of quorum sizes and replication modes, on the real code in simulated time.
 //!
 //! A study is a list of runs, each a pure function of its [`Setup`], and an evaluation of their figures. It answers
-//! three questions ([`Part`]): the cost of a commit for every cluster size, quorum size and mode; the time without
-//! answers after the leader fails completely or partly; and the effect of one dead or slow follower on the latency of
-//! all clients. The expected results are checked in [`findings`], so a study can fail.
+//! three questions ([`Part`]): the cost of a commit for every cluster size, quorum size and mode; how long clients
+//! get no answer after the leader fails completely or partly; and the effect of one dead or slow follower on the
+//! latency of all clients. The expected results are checked in [`findings`], so a study can fail.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -45,7 +45,7 @@ pub const TYPICAL_NODES: u8 = 5;
 pub enum Part {
     /// The cost of a commit by cluster size, quorum size and mode.
     Grid,
-    /// The time without answers after a fault of the leader.
+    /// How long clients get no answer after a fault of the leader.
     Outages,
     /// The effect of one dead or slow follower on latency.
     Followers,

@@ -59,7 +59,7 @@ fn table_html(table: &Table) -> String {
 /// The quantity on the vertical axis of a plot.
 type Quantity = fn(&Figures) -> f64;
 
-/// Plots of the grid. Some vary the cluster size, with a phase 2 quorum of a majority or of two members. The others
+/// Plots of the grid. Some vary the cluster size; their phase 2 quorum is either a majority or two members. The others
 /// vary the quorum size in the largest cluster.
 fn plots(study: &Study) -> Vec<Plot> {
     let Some(largest) = study.plan.nodes.iter().max().filter(|_| study.runs.iter().any(is_grid_run)) else {

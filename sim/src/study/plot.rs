@@ -1,4 +1,4 @@
-//! Line charts as inline SVG, without external resources or scripts: axes from zero, round ticks, a legend.
+//! Line charts as inline SVG, without external resources or scripts. Each has a legend, and its y axis starts at zero.
 
 use std::fmt::Write;
 

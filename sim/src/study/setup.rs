@@ -12,8 +12,8 @@ pub struct Mode {
     pub name: &'static str,
     /// A description for the report.
     pub about: &'static str,
-    /// The permitted growth of the leader's outgoing bytes per commit from the smallest to the largest cluster. Only
-    /// set for modes in which another member broadcasts the batches.
+    /// The factor by which the leader's outgoing bytes per commit may grow between the smallest and the largest
+    /// cluster. `None` for modes in which the leader broadcasts all batches itself.
     pub growth_max: Option<f64>,
     /// Applies the mode to the settings of a member.
     set: fn(&mut Options),
@@ -76,7 +76,7 @@ pub enum Fault {
     Constrained,
     /// Only links between neighbours remain: L-a-b-...
     Chained,
-    /// The cluster is split into two halves that cannot reach each other, and one member that reaches both. With five
+    /// Two halves of the cluster cannot reach each other, but one member in the middle reaches both. With five
     /// members, `b` is that bridge: L a | b | c d.
     Bridge,
     /// All messages from L to members are lost.

@@ -58,8 +58,8 @@ impl Wires {
         Some(wire.uplink_free_at + hop_latency)
     }
 
-    /// Forwards a frame from the switch. Returns the time of its arrival at the receiver, or `None` if the pair is cut
-    /// off.
+    /// Forwards a frame from the switch. Returns the time of its arrival at the receiver, or `None` if frames from
+    /// `from` to `to` are lost.
     pub fn forward(&mut self, now: Time, from: usize, to: usize, bytes: u64) -> Option<Time> {
         if self.is_cut(from, to) {
             return None;

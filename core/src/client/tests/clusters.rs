@@ -80,7 +80,7 @@ fn foreign_single_member_cluster_is_not_chosen() {
             assert_chooses(&[("a0", foreign), ("a1", other), ("a2", third)], None);
         }
     }
-    // Two foreign clusters are not chosen either.
+    // If two foreign clusters answer, neither is chosen.
     let another = Member(0, ClusterInfo { id: ClusterId(8), ..FOREIGN_CLUSTER }, "b");
     assert_chooses(&[("a0", foreign), ("a1", another), ("a2", ours(2))], Some(OWN_CLUSTER));
     assert_chooses(&[("a0", foreign), ("a1", another), ("a2", Down)], None);
@@ -105,11 +105,11 @@ fn client_with_a_single_endpoint_accepts_any_cluster() {
 }
 
 #[test]
-fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
+fn cluster_is_chosen_under_any_addresses_if_a_quorum_answers() {
     let alias = |node| Member(node, OWN_CLUSTER, "10.0.0.");
     for third in [alias(2), Down, Silent] {
         assert_chooses(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
-        // The client is given one member's listed address, or two addresses of the same member.
+        // The client is given the address that the cluster reports for n0: first instead of the alias, then with it.
         assert_chooses(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(
@@ -121,7 +121,7 @@ fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
     let only_member = Member(0, FOREIGN_CLUSTER, "127.0.0.");
     assert_chooses(&[("localhost", only_member), ("127.0.0.0", only_member)], Some(FOREIGN_CLUSTER));
     assert_chooses(&[("n0", Member(0, FOREIGN_CLUSTER, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OWN_CLUSTER));
-    // No quorum answers, so nothing could be committed there, and the endpoints might belong to any cluster.
+    // No quorum of n0's cluster answers, so it could commit nothing. The other endpoints might belong to any cluster.
     assert_chooses(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
 }
 
@@ -213,7 +213,7 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
     let why = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
     assert!(harness.script.contains(why), "{}", harness.script);
     assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);
-    // n0 returns, and is found there again.
+    // n0 returns, and the client finds it at its old address.
     harness.script.clear();
     harness.read(2).await_connect(1).down(1).await_and_accept(0).answer_read(0, 2);
     harness.check(expect![[r#"

@@ -7,7 +7,7 @@ use expect_test::expect;
 #[test]
 fn redirect_moves_all_operations_to_the_leader() {
     let mut harness = Harness::new(3);
-    // e1 turns out to be n2, to which e2 redirects later.
+    // The client learns that n2 is at e1. Later e2 redirects the client to n2.
     harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).answer_read(1, 1).down(1).read(2).read(3).wake().up(2);
     harness.script.clear();
     harness.refuse_read(2, 2, leader_is(2)).up(1).read(4).refuse_read(2, 3, leader_is(2));
@@ -27,8 +27,8 @@ fn redirect_moves_all_operations_to_the_leader() {
     "#]]);
 }
 
-/// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer. The endpoint `leader`
-/// serves the read instead of refusing it. Returns the number of refusals before the leader is found.
+/// Runs a client with one read. The node at endpoint `i` always refuses it with `answers[i]`, or stays silent if that
+/// is `None`. Only the endpoint `leader` serves the read. Returns the number of refusals before the leader is found.
 fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
     let mut harness =
         Harness::with_options(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
@@ -167,7 +167,7 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
     let long = "x".repeat(262);
     harness.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long), (5, "\u{1b}[2J"), (6, "a0")]);
     harness.members(0, &[(1, "elsewhere")]);
-    // The client moves to the reported address of n1, and back. By then n1 has moved.
+    // The client tries the reported address of n1, and then returns to e0. Now e0 reports a new address for n1.
     harness.down(0).wake().down(1).report_members(&[(1, "moved1")]).await_and_accept(0).down(0);
     harness.check(expect![[r#"
         > e0 says n0 of cluster 1 of 3
@@ -254,7 +254,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
 
 /// After a lost answer to `Members` or a leader change, a client must not be stuck with the only member that it knows.
 #[test]
-fn an_unknown_address_of_the_leader_is_asked_for_again() {
+fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Span::secs(3600)).up(0);
     assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
@@ -348,7 +348,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
     harness.submit(1, Access::Read, Span::secs(10)).up(0);
     // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
-    // The next deadline is the inquiry, after half of the timeout.
+    // The client's next deadline is for sending `Inquire`, which is due after half of the timeout.
     let timeout = |harness: &Harness| harness.client.deadline().unwrap().since(harness.now).times(2);
     while harness.client.outstanding() > 0 {
         let sent_at = harness.now;
@@ -415,7 +415,7 @@ fn after_enough_failed_attempts_one_election_is_suggested() {
     assert_eq!(suggestions(&harness), 1, "{}", harness.script);
     let last_lines = "(Retried { operation: OperationId(0), attempt: 3 })\n  e0 <- write 1/0 #1 acked 0: p0\n";
     assert!(harness.script.ends_with(last_lines), "{}", harness.script);
-    // The answer to the suggestion settles nothing, and the other write fails too, without another suggestion.
+    // The answer to the suggestion completes no operation. The other write fails too, but causes no second suggestion.
     let suggestion_tag = harness.last_tag(0, |request| {
         if let ClientRequest { tag, body: Body::Suggest, .. } = request { Some(*tag) } else { None }
     });

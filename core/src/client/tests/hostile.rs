@@ -1,7 +1,7 @@
 //! A randomised test against a hostile cluster: it breaks connections, loses and delays requests, changes leaders, and
-//! drops sessions. A member of another cluster sometimes answers at its endpoints. The only guarantee is that no
-//! message arrives twice on a connection. In the end, the executed requests are compared with the outcomes that the
-//! client reported.
+//! drops sessions. Sometimes a member of another cluster answers at one of the client's endpoints. The only guarantee
+//! is that no message arrives twice on a connection. In the end, the executed requests are compared with the outcomes
+//! that the client reported.
 
 use super::*;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -24,7 +24,7 @@ struct Connection {
 
 /// A request that may still be executed: a leader has accepted it, or it is in transit on a broken connection.
 struct PendingRequest {
-    /// When it is executed or, if it is in transit, when it arrives.
+    /// For an accepted request, the time of its execution. For a request in transit, the time of its arrival.
     at: Time,
     endpoint: usize,
     connection_id: u64,
@@ -132,7 +132,7 @@ impl World {
         let mut out = Vec::new();
         self.client.step(self.now, input, &mut out);
         let overdue = self.client.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(overdue, None, "a deadline in the past spins the driver");
+        assert_eq!(overdue, None, "a deadline in the past would make the driver spin");
         for output in out {
             match output {
                 ClientOutput::Connect { endpoint } => self.connecting.push(endpoint.0),
@@ -360,7 +360,7 @@ impl World {
             Body::Read { payload, .. } => {
                 ClientResponse::Read { tag: *tag, revision: Revision(self.revision), payload: payload.clone() }
             }
-            _ => unreachable!("answered at once, or never asked here"),
+            _ => unreachable!("other requests are answered at once, or are never sent in this test"),
         }
     }
 }

@@ -277,7 +277,7 @@ impl Harness {
         self.step("wake", ClientInput::Wake)
     }
 
-    /// Advances time until the client does something other than an inquiry. The script omits inquiries.
+    /// Advances time from deadline to deadline, as long as the client sends only inquiries. The script omits these.
     fn wake(&mut self) -> &mut Self {
         loop {
             let before = self.script.len();
@@ -339,7 +339,7 @@ fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
     members.iter().map(|(node, address)| (*node, address.to_string())).collect()
 }
 
-/// The id of the session that was registered first in the batch at `index`.
+/// The id of the session that the first request of the batch at `index` registers.
 fn id(index: u64) -> SessionId {
     SessionId { index: Index(index), position: 0 }
 }

@@ -63,7 +63,7 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn h15_a_late_refusal_of_an_earlier_attempt_settles_nothing_while_another_is_open() {
+fn h15_a_late_refusal_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     harness.start_session();
@@ -97,7 +97,7 @@ fn h15_a_late_refusal_of_an_earlier_attempt_settles_nothing_while_another_is_ope
 }
 
 #[test]
-fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
+fn h15_a_refusal_from_an_earlier_connection_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
     harness.down(0).refuse_write(0, 1, NO_LEADER).wake().up(0).refuse_write(0, 1, NO_LEADER);
@@ -163,7 +163,7 @@ fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
 }
 
 #[test]
-fn a_late_result_counts_on_any_connection_and_only_once() {
+fn a_late_result_is_accepted_from_any_connection_but_only_once() {
     let mut harness = Harness::new(2);
     harness.start_session();
     harness.wake().wake().up(1).written(1, 1, 1).written(1, 1, 1);

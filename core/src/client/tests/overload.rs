@@ -106,13 +106,15 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             other => panic!("{other:?}"),
         }
     }
-    // The writes are the 64 first attempts, plus retries for one full bucket of 16 tokens and for two tokens a second.
+    // The writes are the 64 first attempts, plus one retry per token. The bucket starts with 16 tokens, and gains two
+    // per second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
     assert!(!harness.script.contains("GaveUpSession"));
 }
 
-/// The write with the lost attempt keeps its number and blocks the session. So it is retried as soon as o2 succeeds.
+/// An attempt of o1 has an unknown outcome, so o1 keeps its sequence number and blocks the session. For that reason o1
+/// is retried as soon as o2 succeeds.
 #[test]
 fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
     let mut harness = Harness::new(1);

@@ -181,7 +181,7 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 }
 
 #[test]
-fn watches_stay_when_operations_move_to_the_leader() {
+fn watches_keep_their_connection_when_operations_move_to_the_leader() {
     let mut harness = Harness::new(2);
     harness.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
     harness.read(1).refuse_read(0, 1, leader_is(1)).up(1).answer_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);

@@ -1,6 +1,6 @@
 //! Crash tests: a crash at every point, twice in a row. A process crash keeps unsynced writes in the page cache; a
-//! power failure loses any part of them. The recovered log must always be a prefix of the records appended, contain
-//! every acknowledged one, and report neither unknown records nor losses, because nothing is corrupt.
+//! power failure loses any part of them. The recovered log must always be a prefix of the records appended, and
+//! contain every acknowledged one. Recovery must report neither unknown records nor losses, as nothing is corrupt.
 
 use super::*;
 use crate::journal::{Recovered, Ticket};
@@ -236,8 +236,8 @@ struct History {
     sealed_snapshot: Index,
 }
 
-/// The recovered state that an undamaged journal with exactly these records must have: for each index its view, its
-/// batch and whether it is committed; and the commit index.
+/// What recovery must return for an undamaged journal with exactly these records: the entries and the commit index.
+/// Each entry has its view, its batch, and whether it is committed.
 fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     let mut entries: BTreeMap<Index, (View, Batch, bool)> = BTreeMap::new();
     let mut last_committed = Index(0);
@@ -285,7 +285,7 @@ impl History {
         }
     }
 
-    /// Compares the recovered state with the history, and removes the records that the crash has lost from the history.
+    /// Compares the recovered state with the history. Then truncates the history to the records that survived.
     fn check_after_reopen(&mut self, recovered: &Recovered) {
         assert!(!recovered.loss, "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
@@ -395,7 +395,7 @@ impl Explorer {
     }
 }
 
-/// Number of records in the history that were recovered, not counting those added by this incarnation.
+/// How many records at the start of the history were recovered. Records appended by this incarnation do not count.
 fn recovered_length(recovered: &Recovered, history: &History) -> usize {
     let length = (history.acknowledged..=history.records.len())
         .find(|length| matches_model(recovered, &history.records[..*length]));

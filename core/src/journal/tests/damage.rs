@@ -1,6 +1,6 @@
-//! Damage to a log while its node is down, from single bits to whole files. The journal must open and never return a
-//! record that was not written. For every lost record, recovery must report an unknown record or a loss. A second
-//! opening must recover the same state.
+//! Damage to a log while its node is down, from single bits to whole files. The journal must still open, and must
+//! return only records that were written. For every lost record, recovery must report an unknown record or a loss. A
+//! second opening must recover the same state.
 
 use super::*;
 
@@ -49,7 +49,7 @@ impl Disk {
 }
 
 /// A harness whose directory has all kinds of content: several segments and incarnations, acceptances, committed
-/// batches and commit index records, everything sealed.
+/// batches and commit index records. All of it is sealed.
 fn populated_harness(options: &JournalOptions) -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), options);
     harness.journal.promise(view(5));

@@ -1,4 +1,4 @@
-//! Tests with a full disk: files that nothing relies on yet are abandoned, and created again later.
+//! Tests with a full disk: the journal abandons files that are not needed for recovery yet, and creates them later.
 
 use super::*;
 use crate::{

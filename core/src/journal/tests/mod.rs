@@ -174,7 +174,7 @@ impl Harness {
         true
     }
 
-    /// Flushes and performs operations until nothing is left but work that waits for the journal's deadline.
+    /// Flushes and performs operations until none is pending. Work that waits for the journal's deadline is not done.
     fn settle(&mut self) {
         loop {
             while self.step() {}

@@ -56,7 +56,7 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
                 let tear = torn_lengths[combination / torn_lengths.len().pow(position as u32) % torn_lengths.len()];
                 torn.write(FileId::Identity, *offset, &bytes[..tear]);
             }
-            // The value `SLOTS` stands for no corrupt slot.
+            // The value `SLOTS` means that no slot is corrupt.
             for corrupt_slot in 0..=SLOTS {
                 let mut disk = torn.clone();
                 if corrupt_slot < SLOTS {
@@ -94,8 +94,8 @@ fn identity_needs_two_matching_slots() {
     }
 }
 
-/// An interrupted update may leave one slot behind. Later updates must use a higher counter, so that this slot never
-/// forms a matching pair with one of theirs.
+/// An interrupted update may have written only one slot. Later updates must use a higher counter, so that this slot
+/// never forms a matching pair with a slot that they write.
 #[test]
 fn a_leftover_of_an_interrupted_update_is_never_paired() {
     let (before, writes, options) = identity_update();

@@ -254,7 +254,7 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
     assert_eq!(harness.recovered.identity.incarnation, Incarnation(5));
 }
 
-/// On disk, corruption after a repair looks like the damage that was repaired. Recovery notices the new loss only
+/// On disk, new corruption looks the same as old, repaired damage. Recovery notices the new loss only
 /// because some index at or below the commit index has no committed batch.
 #[test]
 fn corruption_after_repair_is_a_new_loss() {
@@ -383,8 +383,8 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     assert_eq!(describe(&harness.reopen(&eager).recovered), "commit index 0\n1: unknown in 1.n1");
 }
 
-/// With lazy sealing, a corrupt record is identified only after the idle time. Before that, a single damaged record
-/// counts as torn.
+/// With lazy sealing, recovery can identify a corrupt record only if the journal was idle long enough to seal it.
+/// Otherwise a single damaged record counts as torn.
 #[test]
 fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);

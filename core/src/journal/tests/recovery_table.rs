@@ -1,4 +1,4 @@
-//! Tests of the recovery table: every combination, each produced by damaging a real log.
+//! Tests of recovery's decision table. Each combination of its inputs is produced by damaging a real log.
 
 use super::{
     super::segment::{data_offset, slot_offset},

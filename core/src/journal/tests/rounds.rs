@@ -151,7 +151,7 @@ fn an_oversized_segment_is_removed_instead_of_reused() {
 }
 
 #[test]
-fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
+fn the_wait_for_a_new_segment_starts_when_the_segment_is_needed() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));

@@ -17,7 +17,7 @@ struct Interval<W> {
     keys: KeyRange,
     /// May be empty: an interval that has lost all its watchers stays until the next rebuild.
     watchers: BTreeSet<W>,
-    /// Of the intervals in the subtree rooted at this one, the one that ends last, as a position in `sorted`.
+    /// The position in `sorted` of the interval that ends last in this interval's subtree.
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
@@ -71,8 +71,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
         } else {
             let (watchers, last_ending_unfound) = ([watcher].into(), (0, None));
             self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
-            // While `recent` is no longer than the square root of the index size, both searching it and rebuilding stay
-            // cheap.
+            // While `recent` is no longer than the square root of the index size, searching it is cheap. Rebuilding
+            // only beyond that length keeps rebuilds rare.
             if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
                 self.rebuild();
             }
@@ -143,7 +143,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         })
     }
 
-    /// Of the intervals in `sorted[begin..end]` that the current search has not found, the one that ends last.
+    /// The position of the last-ending interval in `sorted[begin..end]` that the current search has not found yet.
     fn last_ending_unfound(&self, begin: usize, end: usize) -> Option<usize> {
         let root = self.sorted[..end].get(begin.midpoint(end))?;
         let (search_number, unfound) = root.last_ending_unfound;

@@ -1,7 +1,7 @@
 //! The watches of this node's clients: which events they get, and when.
 //!
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
-//! the restoring of a snapshot. Each watch is in one of two states:
+//! a snapshot restore. Each watch is in one of two states:
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
@@ -59,7 +59,7 @@ type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
 /// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and `scan` those with `is_parked`.
-/// - `bytes` has the watches' memory use, and `counts` their number.
+/// - For each tenant, `bytes` holds the memory use of its watches, and `counts` holds their number.
 /// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
@@ -227,8 +227,8 @@ impl Watches {
         let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| *id);
         audit::compare("queue of watches", queue, queued.collect())?;
         self.scan.audit(watches().filter(|(_, watch)| watch.is_parked).map(|(id, watch)| (watch.next, *id)))?;
-        let is_served = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
-        audit::require(is_served, "a watch has something to send, and is not queued")?;
+        let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
+        audit::require(are_queued, "a watch has something to send, and is not queued")?;
         self.index.audit()
     }
 
@@ -269,7 +269,7 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        // `has_room` asks whether one more byte fits, so all other bytes of the watch count as used already.
+        // `has_room` asks whether one more byte fits, so count all but one byte of the new watch as already used.
         let other_bytes = watch.memory_bytes() - 1;
         if !has_room(self.bytes.of(tenant) + other_bytes, self.bytes.total() + other_bytes, self.bytes_max) {
             return Err(Refusal::OVERLOADED);
@@ -397,8 +397,8 @@ impl Watches {
         for (revision, id) in affected {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
             if !watch.is_behind {
-                // A watch that starts at a later revision may be affected by a later change that was not looked up.
-                // The search reports only the first change of each watch, so even such a watch must fall behind.
+                // The watch falls behind even if it starts after `revision`. The search reports only the first change
+                // for each watch, so a later change may affect this watch without being reported.
                 (watch.next, watch.is_behind) = (watch.next.max(revision), true);
                 self.enqueue(id);
             }

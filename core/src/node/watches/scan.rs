@@ -2,8 +2,8 @@
 //!
 //! After a failover, thousands of watches resume at old revisions, and most of them have missed nothing. If each watch
 //! scanned the history by itself, the work would be the number of watches times the number of changes. Instead such
-//! watches are *parked*. One scan looks each change up in the index of watched keys. A parked watch advances with the
-//! scan until a change affects it, and then reads its events as usual.
+//! watches are *parked*. A single shared scan looks up each change in the index of watched keys. A parked watch
+//! advances with the scan until a change affects the watch. From there the watch reads its events as usual.
 
 use super::{WatchId, Watches};
 use crate::{
@@ -65,7 +65,8 @@ impl Watches {
         let scanned_watches: Vec<_> = parked.extract_if((from, FIRST_ID)..(end, FIRST_ID), |_| true).collect();
         for (next, id) in scanned_watches {
             let watch = self.watches.get_mut(&id).expect("only existing watches are parked");
-            // Do not advance a watch whose changes are already freed. It is refused when it is next served.
+            // If the changes that a watch needs are no longer in memory, the watch does not advance. It is refused when
+            // it is next served.
             let first_change = if is_freed { Some(next) } else { first_changes.get(&id).copied() };
             watch.next = first_change.map_or(end, |revision| revision.max(next));
             if first_change.is_none() && end <= service.revision() {

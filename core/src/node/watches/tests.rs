@@ -166,7 +166,7 @@ impl World {
         self.clients.insert(id, Client { keys: (first, end), next: from, is_slow });
     }
 
-    /// The events before revision `next` that a client has not received.
+    /// The events that a client has not received yet, up to but excluding revision `next`.
     fn missing_events(&self, client: &Client, next: Revision) -> Vec<Change> {
         let (first, end) = &client.keys;
         let is_missing =

@@ -80,7 +80,7 @@ impl Fixture {
         self.run(millis, |backlog, turn, options| backlog.admit(turn, options, 0, request)).pop()
     }
 
-    /// Takes one batch of ordinary commands. Returns their number.
+    /// Takes one batch of ordinary commands. `number` identifies the batch. Returns how many commands it has.
     fn send(&mut self, millis: u64, number: u64) -> usize {
         let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
         self.run(millis, |backlog, turn, options| {
@@ -158,7 +158,7 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
 }
 
 #[test]
-fn admission_by_delay_continues_for_a_while_after_congestion_ends() {
+fn commands_are_still_refused_for_delay_for_a_while_after_congestion_ends() {
     for (millis, is_refused) in [(2299, true), (2300, false)] {
         let mut test = Fixture::new([write(1, KIB)]);
         assert!(test.admit(300, until(301, write(2, KIB))).is_some());

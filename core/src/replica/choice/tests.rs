@@ -34,7 +34,7 @@ fn accepted(round: u64) -> Answer {
     answer(|entry| entry.accepted = Some((view(round), batch(round))))
 }
 
-/// An unreadable record of `round` that holds the batch of `batch_round`.
+/// An answer with an unreadable record. Its header has the view of `round` and the digest of `batch(batch_round)`.
 fn unknown(round: u64, batch_round: u64, committed: bool) -> Answer {
     answer(|entry| entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed }))
 }
@@ -68,7 +68,7 @@ fn only_complete_answers_of_members_count() {
 #[test]
 fn chosen_index_is_never_filled_with_a_noop() {
     assert_eq!(decision([empty(), Answer { commit_index: K, ..empty() }]), Decision::Wait);
-    assert_eq!(decision([empty(), empty(), Answer { compacted_below: K, ..empty() }]), Decision::Install(NodeId(2)));
+    assert_eq!(decision([empty(), empty(), Answer { compacted_through: K, ..empty() }]), Decision::Install(NodeId(2)));
     let when_known_chosen = |first| decide(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
     assert_eq!(when_known_chosen(empty()), Decision::Wait);
     assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
@@ -81,8 +81,8 @@ fn members_that_may_hide_an_acceptance_must_not_form_a_quorum() {
         (unknown(2, 3, false), Decision::Propose(batch(2))),
         (Answer { loss: true, ..accepted(1) }, Decision::Wait),
         (Answer { loss: true, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
-        (Answer { compacted_below: K, ..empty() }, Decision::Install(NodeId(1))),
-        (Answer { compacted_below: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
+        (Answer { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
+        (Answer { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
     ] {
         assert_eq!(decision([accepted(2), second.clone()]), expected, "{second:?}");
         assert_eq!(decision([accepted(2), second, empty()]), Decision::Propose(batch(2)));
@@ -107,7 +107,7 @@ fn omitted_batch_is_fetched_from_its_holders() {
 #[test]
 fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..4).map(NodeId).collect()).unwrap();
-    let answers = by_member([accepted(1), empty(), Answer { compacted_below: K, loss: true, ..empty() }]);
+    let answers = by_member([accepted(1), empty(), Answer { compacted_through: K, loss: true, ..empty() }]);
     for (required, decision, is_ruled_out) in [
         (OneOfEachPhase2Quorum, Decision::Propose(batch(1)), true),
         (Phase1Quorum, Decision::Install(NodeId(2)), false),
@@ -125,7 +125,7 @@ fn one_of_two_members_suffices_if_both_have_answered() {
     assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
     assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted(1)])));
     for (has_lost_state, decision) in [(false, Decision::Install(NodeId(1))), (true, Decision::Committed(batch(1)))] {
-        let answers = by_member([accepted(1), Answer { compacted_below: K, has_lost_state, ..empty() }]);
+        let answers = by_member([accepted(1), Answer { compacted_through: K, has_lost_state, ..empty() }]);
         assert_eq!(decide(K, &quorums, Phase1Quorum, K, &answers, None), decision);
     }
 }

@@ -1,4 +1,4 @@
-//! Decides which of the leaders' timestamps (*stamps*) *count*, that is, may advance log time.
+//! Decides whether a leader's timestamp (*stamp*) may advance log time. Such a stamp is said to *count*.
 //!
 //! A leader computes its stamps as the log time after executing `base_index`, plus the time elapsed on its own clock.
 //! It does not know the stamps that another leader issued after that index. Two leaders might have started from the
@@ -8,8 +8,10 @@
 //!
 //! So a stamp counts only if every batch between `base_index` and the stamp's own batch comes from the stamp's leader.
 //! In a recovered range that mixes batches of several leaders, log time stands still; it resumes under the next leader.
-//! A stamp always counts if its leader both proposes and executes the batch while it leads. So the difference in log
-//! time between two batches never exceeds the time that passed between their proposals.
+//! A stamp always counts if its leader both proposes and executes the batch while it leads.
+//!
+//! With this rule, the difference in log time between two batches never exceeds the time that passed between their
+//! proposals.
 
 use crate::{
     batch::Stamp,

@@ -28,9 +28,9 @@
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
 //! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
-//! it. A session that predates authentication goes to its first user. Other users cannot see the session. The sessions
-//! of a gateway carry the requests of many users, and belong to the members. A user may open a session only while the
-//! user's sessions are fewer than the free slots in the table, so no user can fill the table.
+//! it. A session that predates authentication belongs to the first user who uses it. Other users cannot see the
+//! session. The sessions of a gateway carry the requests of many users, and belong to the members. A user may open a
+//! session only while the table has more free slots than that user has sessions. So no user can fill the table.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
@@ -404,7 +404,7 @@ impl<S: Service> Machine<S> {
         self.counting
     }
 
-    /// Whether the state comes from a backup, and how its cluster has started.
+    /// Whether the state comes from a backup and, if so, whether the restored cluster has started.
     pub fn origin(&self) -> Origin {
         self.origin
     }
@@ -514,7 +514,7 @@ impl<S: Service> Machine<S> {
         self.capture = SnapshotStage::Idle;
     }
 
-    /// An empty state with these values, ready to restore a snapshot taken at `applied`.
+    /// An empty state with the given log time and stamp filter, ready to restore a snapshot taken at `applied`.
     pub fn blank(&self, applied: Index, log_time: Time, counting: StampFilter) -> Self {
         Self {
             applied,

@@ -85,7 +85,7 @@ impl CachedReply {
 }
 
 impl Payload {
-    /// Copies a reply. Returns `None` if it is longer than `free_bytes` and does not fit into a slot.
+    /// Copies a reply. Returns `None` if the reply fits neither into a slot nor into `free_bytes`.
     fn new(reply: &[u8], free_bytes: usize) -> Option<Self> {
         match u8::try_from(reply.len()) {
             Ok(length) if reply.len() <= INLINE_MAX => {

@@ -16,8 +16,8 @@ use core::{num::NonZeroU64, ops::Bound};
 
 /// The open sessions.
 ///
-/// - `expiry_queue` has one entry for each session, timed at or before the session's expiry. Requests are far more
-///   frequent than expiries, so an entry is rescheduled only when its time is reached, not on every request.
+/// - `expiry_queue` has one entry for each session. The entry's time is no later than the session's expiry. Requests
+///   are far more frequent than expiries, so an entry is rescheduled only when it is due, not on every request.
 /// - `hash_sum` is the sum of the sessions' hashes, and `cached_bytes` is the total size of their long replies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {
@@ -65,7 +65,8 @@ impl Session {
 }
 
 impl CapturedSession {
-    /// The session's id, the log time of its last request, and its acknowledged mark.
+    /// The session's id, the log time of its last request, and the sequence number up to which its client has
+    /// acknowledged the replies.
     pub fn head(&self) -> (SessionId, Time, Sequence) {
         (self.id, self.last_active, self.replies.mark())
     }
@@ -168,8 +169,8 @@ impl Sessions {
         self.with_replies(id, now, |_, _| ()).is_some()
     }
 
-    /// Keeps a session alive, and calls `update` with the session's replies and the bytes of all sessions' long
-    /// replies. Returns `None` if the session is not open.
+    /// Keeps a session alive, and calls `update` with two arguments: this session's replies, and the total size of the
+    /// long replies of all sessions. Returns `None` if the session is not open.
     pub fn with_replies<T>(
         &mut self,
         id: SessionId,

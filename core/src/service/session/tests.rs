@@ -86,7 +86,7 @@ impl Log {
     }
 }
 
-/// The expected answer to the request that was executed `nth`. `first` is false for a repeated copy of it.
+/// The expected answer to the `nth` executed request. `first` is false if the answer is to a duplicate of that request.
 fn reply(nth: u64, first: bool) -> CommandResult {
     CommandResult::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
 }
@@ -230,7 +230,7 @@ fn a_longer_session_ttl_applies_to_open_sessions() {
     assert_eq!(log.machine.sessions(), 0);
 }
 
-/// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to issue log time.
+/// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to stamp batches.
 fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
     Stamp {
         time: Time(time),
@@ -248,8 +248,8 @@ fn stamp_of_concurrent_leader_does_not_age_sessions() {
             log.apply_stamped(stamp(first_round, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
-        // The other leader started from the same log time, but earlier in real time. Its proposal is valid, but its
-        // stamp does not count.
+        // The other leader started counting from the same log time, but earlier in real time, so its stamps are
+        // ahead. Its batches are applied, but their stamps do not advance log time.
         assert_eq!(log.apply_stamped(stamp(other_round, 0, 500), &[]), []);
         assert_eq!(log.apply_stamped(stamp(other_round, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));

@@ -1,4 +1,4 @@
-//! Tests of the head of a snapshot. The store's tests take whole snapshots under load.
+//! Tests of the head of a snapshot. Whole snapshots, taken under load, are covered by the store's tests.
 
 use super::*;
 use crate::{batch::Batch, ids::DiskNonce, service::tape::Tape, time::Time};

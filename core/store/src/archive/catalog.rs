@@ -66,7 +66,7 @@ impl Object {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
     Time(UnixTime),
-    /// Includes the changes of leases and users before the next revision, as far as the archive has them.
+    /// The replay also applies any archived changes of leases and users between this revision and the next.
     Revision(Revision),
 }
 
@@ -112,7 +112,7 @@ impl fmt::Display for Uncovered {
     }
 }
 
-/// The objects that make up a state, in order.
+/// The base and the segments to replay, in order, to restore one state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub cluster: ClusterId,
@@ -182,8 +182,8 @@ impl Catalog {
         gaps.filter(|gap| gap.start.position < gap.end.position).collect()
     }
 
-    /// The plan that restores the state at `until`. `None` asks for the newest state. That request fails if a gap
-    /// separates the newest segments from the newest base.
+    /// The plan that restores the state at `until`. If `until` is `None`, the plan restores the newest state, and
+    /// planning fails if a gap separates the newest segments from the newest base.
     pub fn plan(&self, until: Option<Until>) -> Result<Plan, Uncovered> {
         let (first, end) = self.bases.first().zip(self.end()).ok_or(Uncovered::NoBase)?;
         let gap_at = |point| self.gaps().into_iter().find(|gap| gap.start == point).map(Uncovered::Gap);

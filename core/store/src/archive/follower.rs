@@ -28,7 +28,7 @@ pub struct FollowOptions {
     pub warn_after: Span,
     /// A segment ends early at this size.
     pub segment_bytes: usize,
-    /// Reading pauses while this many segments wait for the target.
+    /// Reading pauses while this many segments wait to be stored.
     pub queued_segments: usize,
 }
 
@@ -48,7 +48,7 @@ impl Default for FollowOptions {
     }
 }
 
-/// Work for the driver. A task that has failed may still take effect, even later.
+/// Work for the driver. A failed task may have taken effect anyway, or may still do so later.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Task {
     Read(BackupRequest),
@@ -72,7 +72,7 @@ pub struct Done {
 pub enum FollowError {
     /// The cluster no longer has the changes after this point.
     Outrun(Point),
-    /// The cluster has lost changes before this point, and gives their positions to other changes.
+    /// The cluster has lost changes that the archive has, up to this point. It reuses their positions for new changes.
     Diverged(Point),
     Refused(ExecutionError),
     InvalidReply,
@@ -125,8 +125,8 @@ pub struct Follower {
     queue: VecDeque<(Period, Bytes)>,
     /// New segments are useless until there is a base at this position or later.
     needs_base_from: Option<u64>,
-    /// While this is set, no base is taken. A successful read clears it. So a cluster that has diverged from the
-    /// archive adds no base to the archive.
+    /// Whether the cluster may have diverged from the archive. A successful read clears this flag. No base is taken
+    /// while it is set, so the archive gets no base from a diverged cluster.
     may_have_diverged: bool,
     next_periodic_base: Time,
     base_retry_delay: Span,
@@ -209,8 +209,8 @@ impl Follower {
 
     fn is_segment_due(&self, now: Time) -> bool {
         let (sealed_at, was_empty) = self.sealed;
-        // The first empty segment does not wait for `empty_segment_every`. It proves that no further change has the
-        // same timestamp as the last stored change.
+        // The first empty segment does not wait for `empty_segment_every`. That segment proves that the archive has all
+        // changes with the same timestamp as the last stored change.
         let is_idle = was_empty && self.pages.is_empty();
         let interval = if is_idle { self.options.empty_segment_every } else { self.options.segment_every };
         self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval

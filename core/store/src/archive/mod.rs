@@ -4,8 +4,8 @@
 //! *position*, which counts up from change to change and is the same at all members. An archive has two kinds of
 //! objects: a *base* is a backup, and a *segment* is a piece of the stream.
 //!
-//! - [`Follower`] reads the stream, and decides what to store and to delete. It is a client, not a member.
-//! - [`Catalog`] knows from the names of the objects which moments they cover.
+//! - [`Follower`] reads the stream, and decides which objects to store or delete. It is a client, not a member.
+//! - [`Catalog`] knows from the names of the objects which moments can be restored.
 //! - [`Replay`] applies segments to a base.
 //!
 //! Objects never change, and there is no index file that a crash could leave out of date. Segments may overlap, so a

@@ -1,10 +1,10 @@
-//! Brings the state of a base forward, segment by segment.
+//! Applies the segments of an archive, one by one, to a store that was read from a base.
 
 use super::{Object, Page, Period, Plan, Until};
 use crate::{Keys, List, Store, stream::StreamChange};
 use iosdb_core::ClusterId;
 
-/// A segment does not match its checksum, or does not continue the state.
+/// A segment does not match its checksum, or its changes do not follow on from the store's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DamagedSegment;
 
@@ -22,7 +22,7 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Returns `None` unless `store` was just read from the base of the plan.
+    /// Starts a replay. `store` must be freshly read from the base of the plan; otherwise the result is `None`.
     ///
     /// If `history_of` names keys, the store keeps their history, up to the limit `history_bytes`, and ignores changes
     /// of all other keys. With `None`, the store applies all changes and keeps no history.

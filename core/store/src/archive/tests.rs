@@ -41,11 +41,11 @@ fn a_moment_in_a_gap_has_no_plan() {
     assert_eq!(base_at(1999), Err(Uncovered::BeginsAt(point(2))));
     assert_eq!([2000, 4999, 8000].map(base_at), [Ok(2), Ok(2), Ok(8)]);
     assert_eq!([5000, 7999].map(base_at), [Err(Uncovered::Gap(period(5, 8))); 2]);
-    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "no older state replaces the newest one");
+    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state is no fallback for the newest");
 }
 
 #[test]
-fn one_wrong_clock_prunes_nothing() {
+fn a_base_is_pruned_only_if_both_clocks_say_it_is_old() {
     let prunes = |cluster_seconds: u64, local_seconds: u64| {
         let options = FollowOptions { keep_for: Some(Span::secs(10)), ..FollowOptions::default() };
         let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
@@ -56,7 +56,7 @@ fn one_wrong_clock_prunes_nothing() {
 }
 
 #[test]
-fn a_cluster_with_older_members_is_not_followed() {
+fn a_cluster_below_the_insight_level_cannot_be_followed() {
     assert!(Store::default().check(Access::Write, &encode_list(&[Operation::Backup(BackupRequest::Follow)])).is_err());
 }
 
@@ -90,7 +90,8 @@ fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
     assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Refused(_))), "this member only lags");
 }
 
-/// A store to use as a base, and the period and the encoded page of later changes. The page has each kind of change.
+/// Returns a store to use as a base, the period of the later changes, and an encoded page with those changes. The page
+/// has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let (mut store, lease) = (Store::default(), LeaseId(5));
     store.set_level(INSIGHT_LEVEL);

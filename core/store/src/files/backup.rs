@@ -40,7 +40,7 @@ pub struct Head {
     pub time: String,
     /// The revision of the state.
     pub revision: Revision,
-    /// The last log index in the state.
+    /// The last log index that was applied to the state.
     pub index: Index,
 }
 

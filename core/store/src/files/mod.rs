@@ -1,5 +1,5 @@
-//! File formats for the store's data. They are behind the `files` feature, so that a client does not depend on
-//! libraries for JSON, SHA-256 and dates.
+//! File formats for the store's data. They are behind the `files` feature, so that a client need not depend on
+//! the JSON, SHA-256 and date libraries.
 
 pub mod backup;
 pub mod export;

@@ -12,7 +12,7 @@ pub use queues::{LockListing, Participant, Queue};
 
 use iosdb_core::LeaseId;
 
-/// A row includes at most this many bytes of its key's value.
+/// A [`LeaseRow`] includes at most this many bytes of its key's value.
 pub const SHOWN_VALUE_BYTES_MAX: usize = 1024;
 /// Separates the lease id from the number of permits in the key of a semaphore.
 pub(crate) const PERMITS_SEPARATOR: &str = "-of-";
@@ -21,15 +21,15 @@ const SUFFIX_BYTES_MAX: usize = 32;
 /// The Python clients `etcd3` and `etcd3gw` hold a lock by creating one key below this prefix, with a lease.
 const PYTHON_PREFIX: &[u8] = b"/locks/";
 
-/// If `key`, attached to `lease`, takes part in a lock, an election or a semaphore, returns the name and the number of
-/// permits of that lock, election or semaphore.
+/// Returns the name and the number of permits of the lock, election or semaphore that `key` takes part in, if any.
+/// `lease` is the lease that the key is attached to.
 pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
     let parse_queue_key = || {
         let length = key.iter().rev().take(SUFFIX_BYTES_MAX).position(|byte| *byte == b'/')?;
         let (name, suffix) = key.split_at(key.len() - length - 1);
         let suffix = str::from_utf8(&suffix[1..]).ok()?;
         let (id, permits) = suffix.split_once(PERMITS_SEPARATOR).unwrap_or((suffix, "1"));
-        // The Go client writes a sign, and the JavaScript client writes decimal digits.
+        // The id is usually hexadecimal. The Go client may add a minus sign, and the JavaScript client uses decimal.
         let is_lease = |radix| i128::from_str_radix(id, radix).is_ok_and(|id| id as u64 == lease.0);
         Some((name, permits.parse().ok()?)).filter(|_| is_lease(16) || is_lease(10))
     };

@@ -41,7 +41,7 @@ pub struct Participant<'a> {
     pub token: Revision,
     /// When the participant joined the queue, or last changed its value.
     pub since: UnixTime,
-    /// Who has granted the lease.
+    /// The author of the request that created the lease.
     pub owner: Author<'a>,
     /// The participant itself reports `host`, `process` and `program`. Nothing verifies them.
     pub host: Option<String>,
@@ -76,7 +76,7 @@ impl LockListing {
         for row in page.rows.items() {
             let pair = row.pair.ok_or(ReplyError::Unexpected)?;
             let (name, _) = claim_of(pair.key, row.lease).ok_or(ReplyError::Unexpected)?;
-            // A prefix that is longer than the name may select only a part of the queue.
+            // A prefix that extends beyond `NAME/` may match only some keys of that queue, so the queue is skipped.
             if name.starts_with(&self.prefix) || self.prefix.strip_suffix(b"/") == Some(name) {
                 let rows = self.queues.entry(reply.slice_ref(name)).or_default();
                 rows.insert((pair.metadata.created, reply.slice_ref(pair.key)), encode_list(&[row]));

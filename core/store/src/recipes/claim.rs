@@ -13,7 +13,7 @@ use iosdb_core::{LeaseId, Span, Time};
 pub struct ClaimOptions {
     /// The lock, election or semaphore. With `None`, only a lease is claimed.
     pub target: Option<Target>,
-    /// The lease's time to live. A client that disappears holds the claim at most this long.
+    /// The lease's time to live. If a client disappears, its claim ends after at most this time.
     pub ttl: Span,
     /// The deadline for acquiring the claim.
     pub acquire_deadline: Time,
@@ -25,7 +25,7 @@ pub struct Holding {
     pub lease: LeaseId,
     /// `None` if only a lease is claimed.
     pub fence: Option<Fence>,
-    /// The application must stop at this time, unless a refresh extends it.
+    /// The application must stop relying on the claim at this time, unless a refresh of the lease extends the claim.
     pub until: Time,
 }
 
@@ -33,7 +33,7 @@ pub struct Holding {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
     Released,
-    /// The claim was held, but was not refreshed in time, or its lease or key was deleted.
+    /// The claim was held and then lost: either it was not refreshed in time, or its lease or key was deleted.
     Lost,
     /// The claim was not acquired before its deadline.
     TimedOut,

@@ -2,7 +2,7 @@
 //! `Lock` and `Campaign` calls. So unlike a [`Claim`](super::Claim), it follows etcd in these points:
 //!
 //! - Every older key under `NAME/` is ahead of the contender, even one without a lease.
-//! - If the contender's key already exists, it gets the new value even while the contender waits.
+//! - If the contender's key already exists, the key gets the new value even while the contender waits.
 //! - If the key is deleted, the contender has lost, and does not queue again.
 //! - Once the contender has won, the lease's owner is responsible for the key.
 
@@ -38,8 +38,8 @@ pub enum ContenderState {
     Released,
 }
 
-/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, unless it is still
-/// unknown whether the key was created. Deferring the deletion until that is known is unsafe: by then the caller may
+/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, if the key is known
+/// to exist. If that is still unknown, the deletion is skipped. Deferring it would be unsafe: later the caller may
 /// have retried, and a new contender with the same lease may have won with that key. So, as with etcd, such a key stays
 /// until a new contender adopts it or the lease ends.
 #[derive(Clone, Debug)]

@@ -43,8 +43,8 @@ enum LeaseStage {
 
 impl LeaseKeeper {
     pub fn new(ttl: Span, seed: u64) -> Self {
-        // The store clamps the TTL too. Timeouts derive from the TTL, so with a TTL of zero no grant would ever
-        // succeed.
+        // Clamp the TTL as the store does. The timeouts here derive from the TTL, so with a TTL of zero every grant
+        // would time out.
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let lease = random_lease_id(&mut rng);

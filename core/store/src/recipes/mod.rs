@@ -13,12 +13,12 @@
 //! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
 //!
 //! # How long a lease is held
-//! The store ends a lease when its time to live has passed in log time since the last refresh. The client cannot see
-//! log time, so it uses its own monotonic clock: the lease is held until 99 % of the time to live has passed since the
-//! last acknowledged refresh was *sent*. The refresh was executed after it was sent, so the client stops before the
-//! store ends the lease, as long as the clock rates of client and members differ by less than 1 %. The application must
-//! stop at that 99 % mark without waiting to be told. A paused process notices nothing, so only a write guarded by the
-//! [`Fence`] is safe in all cases.
+//! The store ends a lease one time to live after the last refresh, measured in log time. The client cannot see log
+//! time, so it uses its own monotonic clock. It counts from the moment when it *sent* the last acknowledged refresh,
+//! and regards the lease as held for 99 % of the time to live. The refresh was executed after it was sent, so the
+//! client stops before the store ends the lease, as long as the clock rates of client and members differ by less than
+//! 1 %. The application must stop at that 99 % mark without waiting to be told. A paused process cannot notice that the
+//! mark has passed, so only a write guarded by the [`Fence`] is safe in all cases.
 
 mod claim;
 mod contender;
@@ -94,7 +94,7 @@ pub enum RecipeOutput {
     },
     /// An event for the application.
     Report(Report),
-    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves its lease to expire.
+    /// The recipe needs nothing more and can be dropped. If it is dropped earlier, its lease remains until it expires.
     Finished,
 }
 

@@ -145,7 +145,7 @@ pub(super) enum Answer<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
     Refused(ExecutionError),
-    /// The request can be retried. It may have taken effect only if `is_outcome_unknown` is set.
+    /// The request can be retried. It has definitely not taken effect, unless `is_outcome_unknown` is set.
     Failed {
         is_outcome_unknown: bool,
         why: String,
@@ -160,7 +160,7 @@ impl<'a> Answer<'a> {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Refused(error)) => Answer::Refused(error),
-                // A brief reply omits the results. A retry will see whatever state this request has left.
+                // A brief reply omits the results. A retry will see the effects of this request, if it had any.
                 Ok(Reply::Brief(brief)) => {
                     Answer::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
                 }

@@ -1,6 +1,6 @@
 //! Scripted tests of recipes against a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
 //!
-//! `sim/engine/src/world/claims/` runs the same recipes with faults, and checks that they exclude each other.
+//! `sim/engine/src/world/claims/` runs the same recipes with faults, and checks mutual exclusion.
 
 use super::*;
 use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
@@ -78,7 +78,7 @@ impl Harness {
         Bytes::from(reply)
     }
 
-    /// A client without a recipe changes the store.
+    /// Changes the store directly, as an unrelated client would.
     fn change(&mut self, operation: Operation<'_>) -> &mut Self {
         self.execute(&encode(&[operation]).unwrap());
         self
@@ -752,7 +752,7 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
 }
 
 #[test]
-fn a_contender_wins_once_its_key_is_the_oldest_and_has_its_value() {
+fn a_contender_wins_once_its_key_is_the_oldest_and_holds_the_new_value() {
     let (mut harness, lease) = (Harness::new(), LeaseId(7));
     harness.change(Operation::Grant { lease, ttl: TTL }).change(Operation::put_with_lease(b"e/7", b"old", lease));
     let (mut contender, mut out) = (Contender::new("e".into(), "new".into(), lease), Vec::new());

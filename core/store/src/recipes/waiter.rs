@@ -5,8 +5,8 @@
 //! elections.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
-//! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until the
-//! key's owner leaves.
+//! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until no
+//! such key is ahead of it.
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
 //! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
@@ -78,7 +78,8 @@ impl Target {
     }
 }
 
-/// The error for a key without a lease under `NAME/`. The key is user data, so the error does not suggest deleting it.
+/// The error for a key under `NAME/` that has no lease. The key is user data, so the error does not suggest deleting
+/// it.
 pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     let (name, key) = (name.escape_ascii(), key.escape_ascii());
     format!(
@@ -126,7 +127,7 @@ pub(super) struct Waiter {
     has_permit_conflict: bool,
     /// Whether an attempt to put the key has an unknown outcome, and so may have taken effect.
     may_have_entered: bool,
-    /// Whether the participant follows etcd in the points that [`super::contender`] lists.
+    /// Whether the participant behaves like etcd's own recipes. [`super::contender`] lists what that means.
     is_etcd_compatible: bool,
 }
 
@@ -142,7 +143,8 @@ struct OwnKey {
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
-    /// A refused new value and the reason, kept while an earlier attempt to write that value has an unknown outcome.
+    /// A new value that was refused, and the reason. They are kept while an earlier attempt to write that value may
+    /// still take effect.
     refused_write: Option<(Bytes, Refusal)>,
 }
 
@@ -349,7 +351,8 @@ impl Waiter {
                     None => Report::Proclaimed { revision },
                 });
             }
-            // An earlier attempt has taken effect, or the key no longer belongs to this claim.
+            // The transaction's condition was false. Either an earlier attempt has taken effect, or the key no longer
+            // belongs to this claim.
             (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
             _ => return Err(WaitError::Fatal(unexpected_answer())),
         }

@@ -49,8 +49,8 @@ pub struct StampedEvent<'a> {
     /// The full length of the value, before it was cut to the query's `value_bytes`.
     pub value_len: u32,
     pub previous_len: u32,
-    /// The change is compacted, so its previous entry is unknown. Such a change appears only as the last one in the
-    /// history of a single key, when the query has `newest_first` and no lowest revision.
+    /// Whether the change is compacted. If so, its previous entry is unknown. Such a change is returned only for a
+    /// query of a single key, with `newest_first` and without a lowest revision. It is then the last change returned.
     pub is_compacted: bool,
 }
 
@@ -62,7 +62,8 @@ pub struct ChangePage<'a> {
     pub cursor: Option<u64>,
     /// The oldest revision that is not compacted.
     pub oldest: Revision,
-    /// The time of the last batch. No later change has an earlier time. Unknown if the cluster keeps no times yet.
+    /// The time of the last batch. No later change has an earlier time. Unknown if the cluster does not record
+    /// times of day yet.
     pub now: UnixTime,
 }
 

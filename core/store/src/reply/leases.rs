@@ -22,7 +22,7 @@ pub struct LeaseRow<'a> {
     pub ttl: Span,
     /// The time until the lease ends, measured from the log time of the last batch.
     pub left: Span,
-    /// The number of the lease's keys. It is 0 in a list of locks, because the reader of that list may have no right to
+    /// How many keys the lease has. It is 0 in a list of locks, because the reader of that list may have no right to
     /// read the lease's other keys.
     pub key_count: u64,
     /// Who has granted the lease, and when.

@@ -28,7 +28,7 @@ pub struct Step<'a> {
     pub wanted: Option<Content<'a>>,
     /// The first bytes of the current value, if the key exists.
     pub replaced: Option<&'a [u8]>,
-    /// The revision of the key's last write. For an absent key, a revision from which on the key has been absent.
+    /// The revision of the key's last write. If the key is absent, it has been absent at least since this revision.
     pub changed: Revision,
 }
 

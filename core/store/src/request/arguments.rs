@@ -54,7 +54,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The bound of the interval that has more bytes, for checking size limits.
+    /// The longer of the interval's bounds, for checking size limits.
     pub(crate) fn longest_bound(&self) -> &'a [u8] {
         match *self {
             Keys::Between(first, end) if end.len() > first.len() => end,
@@ -164,8 +164,8 @@ pub struct Range<'a> {
     /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
     /// Set if the range continues a paginated read at revision `at`. A read-only request then succeeds even if `at` is
-    /// compacted, as long as that history is still in memory. The value is the number of changes of revision `at + 1`
-    /// that are visible too, which allows reading the state in the middle of a transaction.
+    /// compacted, as long as that history is still in memory. With `Some(n)`, the read also sees the first `n` changes
+    /// of revision `at + 1`. So it can return the state in the middle of a transaction.
     pub continuation: Option<u64>,
 }
 

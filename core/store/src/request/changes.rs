@@ -24,7 +24,7 @@ pub struct ChangeQuery<'a> {
     /// The highest revision, which may lie in the future.
     pub last: Revision,
     pub newest_first: bool,
-    /// The cursor of the previous page. It is valid at every member.
+    /// Where to continue: the cursor that was returned with the previous page. A cursor is valid at every member.
     pub cursor: Option<u64>,
     /// Maximum number of changes in the page.
     pub limit: u32,

@@ -1,4 +1,4 @@
-//! The read that describes leases, or the keys of [locks](crate::locks).
+//! The read request that lists either leases or the keys of [locks](crate::locks).
 
 use super::Keys;
 use crate::codec::{Codec, Cursor, push_bytes};

@@ -24,8 +24,8 @@ use iosdb_core::{Revision, service::Access};
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. For etcd clients, a
 /// setting limits each list of a transaction, by default to 128 items.
 pub const OPERATIONS_MAX: usize = 1 << 15;
-/// The highest revision that [`Operation::RaiseRevision`] accepts. A store can never use up the revisions that remain
-/// above it.
+/// The highest revision that [`Operation::RaiseRevision`] accepts. So many revisions remain above it that a store never
+/// runs out of them.
 pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
 pub const DEPTH_MAX: usize = 16;

@@ -47,7 +47,7 @@ use iosdb_core::{LeaseId, Revision, Span, UnixTime, message::Alarm};
 pub enum Operation<'a> {
     Range(Range<'a>),
     Put(Put<'a>),
-    /// Deletes those of the given keys that exist.
+    /// Deletes the given keys. Keys that do not exist are ignored.
     Delete {
         keys: Keys<'a>,
         /// Maximum number of keys to delete. The lowest keys are deleted first.
@@ -117,7 +117,7 @@ pub enum Operation<'a> {
     AllowRewrites,
     /// Lifts the [limits](crate::WorkLimits) on the keys that later operations in this request compare, delete, or
     /// attach to a lease. Such a request may pause all other requests for seconds. Lifting the limits is opt-in, so
-    /// that replaying an existing log still refuses the same requests.
+    /// that the requests which were refused in an existing log are refused again when that log is replayed.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
@@ -130,7 +130,7 @@ pub enum Operation<'a> {
     Backup(BackupRequest),
     /// Returns a page of the history.
     Changes(ChangeQuery<'a>),
-    /// Returns the revision of the state at this time of day.
+    /// Returns the revision that the store had at this time of day.
     RevisionAt {
         time: UnixTime,
     },
@@ -165,7 +165,7 @@ impl<'a> Operation<'a> {
         AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
     }
 
-    /// Whether programs below [`iosdb_core::INSIGHT_LEVEL`] cannot decode the first operation of `request`.
+    /// Whether the first operation of `request` needs [`iosdb_core::INSIGHT_LEVEL`]. Older programs cannot decode it.
     #[inline]
     pub(crate) fn needs_insight_level(request: &[u8]) -> bool {
         matches!(request.first(), Some(&(CHANGES | REVISION_AT | PLAN_UNDO | DESCRIBE_LEASES | BACKUP)))
@@ -262,7 +262,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The value that the operation carries: the bytes that it writes, or adds to a value, when it is executed.
+    /// The value that a put or a sequential put carries. `None` for other operations, and for a put that keeps the
+    /// key's current value.
     pub(crate) fn value(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Put(Put { value, .. }) => value,

@@ -1,4 +1,4 @@
-//! Conditions of transactions, and a builder for them.
+//! The conditions of a transaction, and a builder for transactions.
 
 use super::{Keys, Operation, Part, Range};
 use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
@@ -31,8 +31,8 @@ pub enum Target<'a> {
     Created(Revision),
     Modified(Revision),
     Lease(LeaseId),
-    /// Like `Modified`, except for a condition on a single key that is absent. Such a key has the revision of its
-    /// deletion, until that deletion is compacted.
+    /// Like `Modified`, but a deletion also counts as a change. If the condition names a single key and that key was
+    /// deleted, the revision of the deletion is compared. This holds until the deletion is compacted.
     Changed(Revision),
 }
 

@@ -9,9 +9,9 @@ use iosdb_core::Revision;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Scope {
     pub first: Revision,
-    /// Inclusive. `Revision(0)` is the current revision.
+    /// Inclusive. `Revision(0)` stands for the current revision.
     pub last: Revision,
-    /// Takes back only each key's last change from `first` to `last`, and only if that change is a deletion.
+    /// Considers only each key's latest change in `first..=last`, and takes it back only if it is a deletion.
     pub deletions_only: bool,
     /// Also takes back changes of keys that have a lease, if the lease still exists. Keys of locks are always left
     /// alone.

@@ -1,13 +1,13 @@
 //! The table of authors. Entries, changes and leases refer to a row by its number.
 //!
 //! A row exists exactly while a current entry, a lease or a retained change refers to it, and a new row takes the
-//! lowest free number. So a snapshot needs only the names, and a member that restores the snapshot counts the
-//! references again.
+//! lowest free number. So a snapshot needs only the numbers and names of the rows. A member that restores the snapshot
+//! counts the references again.
 //!
 //! Clients choose their own names, so the table is bounded. Detailed rows, which include the program's name, may fill
-//! three quarters of the table. A tenant gets another detailed row only while the tenant has fewer rows than remain
-//! free in those three quarters. After that, the tenant gets one short row with just its user or address. So a client
-//! that invents names neither hides itself nor crowds out others.
+//! three quarters of the table. A tenant gets another detailed row only if the free rows in those three quarters
+//! outnumber the tenant's own rows. Otherwise the tenant gets one short row with just its user or address. So a client
+//! that invents many names can still be identified, and does not crowd out other clients.
 
 use super::table::Table;
 use crate::Author;
@@ -42,13 +42,13 @@ struct References {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Authors {
-    /// The encoded authors. Each name starts with the lengths of the address and of the user, one byte each. The three
-    /// parts for [`Author::from_parts`] follow.
+    /// The encoded authors. Each name starts with the lengths of the address and of the user, one byte each. Then
+    /// come the address, the user and the program, as [`Author::from_parts`] takes them.
     pub names: Table<AuthorId, Vec<u8>, AUTHOR>,
     ids: BTreeMap<Vec<u8>, AuthorId>,
     /// Indexed by the id minus [`FIRST_ROW`].
     references: Vec<References>,
-    /// The ids within `references` that have no row.
+    /// The ids that have a slot in `references`, but no row.
     free: BTreeSet<AuthorId>,
     /// The rows without holders, ordered by their last change.
     idle: BTreeSet<(Revision, AuthorId)>,
@@ -93,8 +93,8 @@ impl Authors {
         }
     }
 
-    /// Identifies the row that `id` referred to at `revision`, for [`Authors::get_row`]. If that revision is compacted,
-    /// the row may have been removed, and its id reused.
+    /// Identifies the row that `id` referred to at `revision`, for [`Authors::get_row`]. The id alone is not enough: if
+    /// that revision is compacted, the row may have been removed, and its id reused.
     #[inline]
     pub fn row_at(&self, id: AuthorId, revision: Revision) -> (AuthorId, Revision) {
         let current = (id, Revision(u64::MAX));
@@ -107,7 +107,7 @@ impl Authors {
 
     #[inline]
     pub fn free_retired(&mut self, oldest_in_memory: Revision) {
-        // Some changes of the preceding revision may still be in memory.
+        // Some changes of the revision just before `oldest_in_memory` may still be in memory.
         while let Some(&(last_change, id)) = self.retired_by_age.first()
             && last_change.next() < oldest_in_memory
         {
@@ -120,7 +120,7 @@ impl Authors {
         id < FIRST_ROW || self.names.contains_key(&id)
     }
 
-    /// Finds or adds the row of an author. A new row lasts until [`Authors::collect`], unless something refers to it.
+    /// Finds or adds the row of an author. [`Authors::collect`] removes a new row if nothing refers to it by then.
     #[inline]
     pub fn intern(&mut self, parts: [&[u8]; 3], rows_max: usize) -> AuthorId {
         match &self.recent {
@@ -175,7 +175,8 @@ impl Authors {
         self.names.set(id, Some(name));
     }
 
-    /// Adds `added` to a row's count of holders. `change` is the revision of a change that refers to the row, or 0.
+    /// Adds `added` to a row's count of holders. `change` is the revision of a change that refers to the row, or 0 if
+    /// there is no such change.
     #[inline]
     pub fn count(&mut self, id: AuthorId, added: i64, change: Revision) {
         let Some(index) = id.checked_sub(FIRST_ROW) else { return };

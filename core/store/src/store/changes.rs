@@ -16,7 +16,7 @@ struct Page<'q> {
 }
 
 impl Store {
-    /// The number of changes that one page visits at most.
+    /// The maximum number of changes that are visited to fill one page.
     pub(super) fn page_visits(&self) -> usize {
         self.work_limits.scanned_changes.saturating_mul(10)
     }
@@ -55,7 +55,7 @@ impl Store {
         })
     }
 
-    /// Adds the selected changes at `positions`. Returns the first position that is left for the next page.
+    /// Adds the selected changes at `positions`. Returns the position at which the next page starts, if any.
     fn fill(&self, page: &mut Page<'_>, positions: impl Iterator<Item = u64>) -> Option<u64> {
         let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
         for (visited, position) in positions.map(Position).enumerate() {
@@ -71,7 +71,7 @@ impl Store {
     }
 
     /// Follows the links of one key backwards, so the changes of other keys cost nothing. Returns the end of the
-    /// positions that are left for the next page.
+    /// range of positions that the next page has yet to visit.
     fn fill_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
         let (history, current) = (&self.history, self.entries.get(key));
         let latest = current.map(|entry| entry.change).or_else(|| history.deletion_of(&Key::new(key)))?;
@@ -81,7 +81,8 @@ impl Store {
         if let Some(position) = self.fill(page, chain.take_while(|position| positions.contains(position))) {
             return Some(position + 1);
         }
-        // No retained change is left. The last item is the key's earlier entry, whose write is compacted.
+        // All retained changes are visited. The last item is the entry that the key had before those changes. The write
+        // of that entry has been compacted.
         let oldest = history.earliest_from(history.first(), latest).and_then(|position| history.get(position));
         let is_selected = |entry: &&Entry| {
             let is_unread = page.query.cursor.is_none_or(|cursor| entry.change.0 < cursor.saturating_sub(1));
@@ -92,7 +93,7 @@ impl Store {
         (!self.add(page, event, entry.stamp)).then_some(history.first().0)
     }
 
-    /// Returns false if the page is full. The first change of a page is exempt from the size limit.
+    /// Adds a change, or returns false if the page is full. The first change of a page is exempt from the size limit.
     fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, stamp: PackedStamp) -> bool {
         if page.count == page.query.limit {
             return false;

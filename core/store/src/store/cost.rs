@@ -1,4 +1,4 @@
-//! Estimates how long a batch takes to execute, if it touches many keys.
+//! Estimates the execution time of batches that touch many keys.
 
 use super::Store;
 use crate::{Keys, List, Operation, Order};
@@ -8,7 +8,7 @@ use iosdb_core::{CallerRef, Revision, Span, Time, rights::Action};
 const DELETION_TIME: Span = Span(8_000);
 const VISIT_TIME: Span = Span(500);
 
-/// Limits the work of the estimate in the same way as the work of the execution.
+/// Limits how many keys an estimate may visit. The execution of a request has the same limit.
 struct Budget {
     keys_left: usize,
     /// The extra visits that the first [`Operation::AllowLarge`] grants.
@@ -24,8 +24,8 @@ impl Store {
     /// An upper bound on the execution time of a request. It counts both branches of a transaction, and ignores
     /// operations on single keys.
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
-        // Computing the estimate visits keys. For a forbidden request, the time that this takes would reveal the number
-        // of keys.
+        // A forbidden request gets no estimate: computing one visits keys, so the delay would reveal how many exist.
+        // A request with only puts has an estimate of zero anyway, so its rights need no check here.
         let is_put = |operation| matches!(operation, Some(Operation::Put(_)));
         if self.users.status.is_enabled
             && (List::new(request).into_iter().all(is_put)
@@ -69,16 +69,16 @@ impl Store {
         time
     }
 
-    /// An upper bound on the visits of a read that scans changes or leases. The number of keys is no such bound,
-    /// because even a store without keys may have many changes and leases. A client may send such a read as a write,
-    /// and then every member executes it.
+    /// An upper bound on the visits of a read that scans changes or leases. The number of keys does not limit them,
+    /// because even a store without keys may have many changes and leases. Reads need an estimate because a client may
+    /// send one as a write, and then every member executes it.
     pub(super) fn scan_visits(&self, operation: Operation<'_>) -> Option<usize> {
         let changes = || (self.history.end().0 - self.history.first_at(Revision(0)).0) as usize;
         let page = |items: usize| items.min(self.work_limits.range_keys);
         match operation {
             Operation::Changes(_) => Some(changes().min(self.page_visits())),
-            // A plan follows the changes of each key, and skips over the deletions that are compacted but still in
-            // memory.
+            // Planning an undo walks through the changes of each key. It also passes the deletions that are compacted
+            // but still in memory.
             Operation::PlanUndo(_) => Some(page(self.len()) + changes()),
             Operation::DescribeLeases(_) => Some(page(self.len() + self.leases.count())),
             Operation::Leases { .. } => Some(self.leases.count()),

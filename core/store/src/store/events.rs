@@ -54,8 +54,8 @@ impl Store {
         let tombstone = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
         let mut before = change.before.as_ref().filter(|_| watch.previous);
         if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
-            // The same request wrote this entry, so no client has seen it. As in etcd, report the entry from before
-            // the request.
+            // The request that made this change also wrote the previous entry, so no client has seen that entry. As in
+            // etcd, report the entry from before the request.
             let first = self.history.first_after(ReadView::at(Revision(change.revision.0 - 1)), position);
             before = first.and_then(|first| first.before.as_ref());
         }

@@ -293,7 +293,7 @@ impl Store {
     }
 
     /// Executes an auth request. If the cluster's level does not support users yet, the request is refused as
-    /// malformed. An older version, which cannot decode the request, gives the same reply.
+    /// malformed. An older version of Ios, which cannot decode the request, gives the same reply.
     fn manage_users(
         &mut self,
         at: &ApplyContext,
@@ -336,7 +336,7 @@ impl Store {
         Ok(())
     }
 
-    /// A new lease id. It is derived from the log position of the grant, or taken from a counter in a restored cluster.
+    /// A new lease id. It is derived from the log position of the grant. A restored cluster uses a counter instead.
     /// Ids that clients have chosen explicitly are skipped.
     fn new_lease(&mut self, at: &ApplyContext) -> LeaseId {
         if self.leases.id_counter > 0 {

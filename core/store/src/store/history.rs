@@ -1,8 +1,8 @@
 //! The store's history: all changes since the last compaction, in order.
 //!
 //! A change holds the entry that it replaced, so the history needs memory only for values that are no longer current.
-//! The changes of one key are linked in both directions. The new entry that a change has written is not in that change.
-//! It is in the key's next change, or in the store if the key has not changed again. A key's entry at an earlier
+//! The changes of one key are linked in both directions. A change does not hold the entry that it wrote. That entry is
+//! in the key's next change, or in the store if the key has not changed again. A key's entry at an earlier
 //! revision is found by going back from the key's latest change.
 //!
 //! A compaction takes effect at once, but the newest compacted changes stay in memory, up to a limit in bytes. They
@@ -46,7 +46,8 @@ impl Position {
     }
 }
 
-/// The state that a read sees: all changes up to `revision`, and the changes before the position `until`.
+/// The state that a read sees. It includes a change if the change's revision is at most `revision`, or if its position
+/// is before `until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadView {
     pub revision: Revision,
@@ -108,12 +109,13 @@ struct Chunk {
     /// `None` marks a freed change.
     changes: Vec<Option<Change>>,
     links: Vec<Links>,
-    /// The sums of the weights and hashes of all changes that were added, so that a compaction can skip the chunk.
+    /// The sums of the weights and of the hashes of all changes that were added. With them, a compaction can forget the
+    /// whole chunk without visiting each change.
     bytes: u64,
     fingerprint: u64,
 }
 
-/// The retained changes. Invariants:
+/// The changes in memory. A change is called retained until it is compacted. Invariants:
 ///
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
 /// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights (approximate memory use).
@@ -233,7 +235,8 @@ impl History {
         self.search(self.freed_until, |change| change.revision < revision)
     }
 
-    /// The position of the first retained change that fails `is_before`, which must hold for a prefix of the history.
+    /// The position of the first retained change for which `is_before` is false. It must also be false for all later
+    /// changes.
     pub fn partition_point(&self, is_before: impl Fn(&Change) -> bool) -> Position {
         self.search(self.first, is_before)
     }

@@ -1,8 +1,8 @@
 //! Leases: each is a time to live for the keys attached to it.
 //!
-//! All times are log time. So replicas agree on when a lease ends, and leader elections do not count against a TTL.
-//! Neither does a pause of the leader, apart from one bounded step of log time: when the leader resumes, leases do not
-//! all expire at once.
+//! All times are log time. So replicas agree on when a lease ends, and leader elections do not count against a TTL. A
+//! pause of the leader advances log time by only one bounded step. So the leases do not all expire at once when the
+//! leader resumes.
 
 use super::key::Key;
 use crate::watch::deletion_bytes;
@@ -96,7 +96,7 @@ impl Leases {
         self.leases.get(&lease).map(|lease| lease.keys.iter()).unwrap_or_default()
     }
 
-    /// The first key of a lease that is not before `from`.
+    /// The lease's first key at or after `from`.
     pub fn first_key_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Key> {
         self.keys_from(lease, &Key::new(from)).next()
     }

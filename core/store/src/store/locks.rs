@@ -1,5 +1,5 @@
-//! Pages of leases, and pages of the keys of locks. Both are read from the index of leases, so keys without a lease
-//! cost nothing.
+//! Lists leases, or the keys of locks, one page at a time. Both lists are read from the lease index, so keys without a
+//! lease cost nothing.
 
 use super::{Store, key::Key};
 use crate::{

@@ -64,9 +64,9 @@ pub struct Limits {
     /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
     /// requests that add data are refused, except within a [reserve for locks](quota).
     pub quota_bytes: u64,
-    /// How much compacted history stays in memory, for the reads and watches that were in progress. Such a read fails
-    /// only if more than this many bytes were written and compacted since the read began. The cluster's `history_bytes`
-    /// caps this limit.
+    /// How much compacted history stays in memory, for reads and watches that began before the compaction. Such a read
+    /// fails only if more than this many bytes were written and compacted since the read began. The cluster's
+    /// `history_bytes` caps this limit.
     pub compacted_bytes_max: u64,
 }
 
@@ -405,8 +405,8 @@ impl Service for Store {
 
     #[inline]
     fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        // Skip the estimate for an unauthorized write, which is denied later anyway. The estimate evaluates conditions,
-        // so its timing could leak values.
+        // `check_growth` evaluates the write's conditions, so its timing could leak values. Skip it for an unauthorized
+        // write, which is denied later anyway.
         if self.bytes() <= self.limits.quota_bytes || self.authorize(caller, Action::Request(request)).is_err() {
             return Ok(());
         }

@@ -4,9 +4,9 @@
 //! counters, so three kinds of requests are still admitted:
 //! - those that cause no net growth of the state;
 //! - those that add at most [`SLACK_BYTES`] bytes, which is too little for a new key;
-//! - new leases, and short keys with a lease, while all such leases and keys fit into a separate allowance, the
-//!   reserve. The room in the reserve does not depend on the size of the rest of the state. Writes that were admitted
-//!   together may far exceed the quota, and must not use up the room for locks.
+//! - those that add leases, or short keys with a lease, as long as all such leases and keys fit into a separate
+//!   allowance, the reserve. The rest of the state does not count against the reserve. Otherwise, writes that were
+//!   admitted together and far exceed the quota would use up the room for locks.
 //!
 //! A request is checked against the state at admission, but may be executed on a different state. So the first two
 //! kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
@@ -24,9 +24,10 @@ const SLACK_BYTES: u64 = 64;
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling exceeds the quota by 25%, and by at least this many bytes. This minimum is the size of a leader's queue.
+/// The ceiling is above the quota by 25% or by this many bytes, whichever is more.
+/// The constant equals the size of a leader's queue.
 const HEADROOM_BYTES_MIN: u64 = 64 << 20;
-/// At most this many keys of a deletion count as freed space. This keeps the admission check fast.
+/// Only this many keys of a deletion are counted toward the space that it frees. This keeps the admission check fast.
 const DELETED_KEYS_MAX: usize = 128;
 
 /// The effect of a request on the size of the state.

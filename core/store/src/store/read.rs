@@ -123,7 +123,7 @@ impl Store {
     /// The state that a range reads.
     fn view_of(&self, range: &Range<'_>, pagination: Pagination) -> Result<ReadView, ExecutionError> {
         let (history, compacted) = (&self.history, self.history.compacted());
-        // The compacted changes in memory differ between members, so a write must not depend on them.
+        // Members differ in how many compacted changes they still have in memory, so a write must not read those.
         let oldest = if pagination == Pagination::Allowed { history.oldest_in_memory() } else { compacted };
         match (range.at, range.continuation) {
             (Revision(0), _) => Ok(ReadView::CURRENT),
@@ -151,7 +151,7 @@ impl Store {
         let is_plain_count = range.part == Part::Count && !range.is_filtered();
         let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
         let mut found = writer.pairs(false);
-        // Inside a request that has changed keys, the latest change is above the store's revision.
+        // Compare with the latest change, not with the store's revision, which excludes the changes of this request.
         let is_current = view.revision >= self.history.latest();
         if is_plain_count && range.keys == Keys::ALL && is_current {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
@@ -217,8 +217,8 @@ impl Store {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
             let compared_bytes = match (range.order.by, entry) {
-                // Older versions do not charge for compared bytes, and all members must charge alike. So bytes are
-                // charged only while authentication is enabled, because then no member runs such a version.
+                // All members must charge the same number of visits, but older versions do not charge for compared
+                // bytes. Enabled authentication implies that no member runs such a version, so bytes count only then.
                 _ if !self.users.status.is_enabled => 0,
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),
@@ -227,7 +227,7 @@ impl Store {
             (0..=compared_bytes / SORTED_BYTES_PER_VISIT).try_for_each(|_| writer.visit())?;
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
-        // The sort is stable, so ties stay in the order of their keys in both directions.
+        // The sort is stable, so ties stay in ascending order of their keys, even in a descending sort.
         let Order { by, descending } = range.order;
         entries.sort_by(|one, other| if descending { compare_by(by, other, one) } else { compare_by(by, one, other) });
         let mut found = writer.pairs(false);
@@ -258,7 +258,7 @@ impl Store {
         })
     }
 
-    /// Like [`Store::entries_at`], by merging the current keys with the deleted keys of the history.
+    /// The general case of [`Store::entries_at`]: merges the current keys with the deleted keys of the history.
     fn scan<'s>(&'s self, keys: Keys<'s>, view: ReadView) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
         let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();

@@ -37,7 +37,7 @@ impl Store {
         self.revision.0.max(self.leases.id_counter)
     }
 
-    /// Moves the revision and the lease id counter to `first`. Each lease gets a new id and its full time to live.
+    /// Sets the revision and the lease id counter to `first`. Each lease gets a new id, and its time to live restarts.
     pub(super) fn restart_counters_at(&mut self, first: u64) {
         self.revision = Revision(first);
         self.history = History::new(self.history.end(), self.revision);

@@ -8,8 +8,8 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
 use iosdb_core::{Revision, service::word_bytes};
 
-/// A key costs two visits, plus its length divided by this number. So the limit on visits also bounds the length of the
-/// reply.
+/// The work for a page is counted in visits. A key costs two visits, plus its length divided by this number. So the
+/// limit on visits also bounds the length of the reply.
 const KEY_BYTES_PER_VISIT: usize = 32;
 
 /// A page that is being filled.
@@ -51,7 +51,7 @@ impl Store {
         writer.sizes(SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor: cursor.as_deref() });
     }
 
-    /// Returns the first key that does not fit into the page.
+    /// Adds keys to the page until it is full. Returns the first key that does not fit.
     fn tally_keys<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
         let SizeQuery { prefix, cursor, .. } = tally.query;
         let entries = self.entries.range(Bound::Included(&Key::new(cursor.max(prefix))));
@@ -60,7 +60,8 @@ impl Store {
         Some(next.as_slice().to_vec())
     }
 
-    /// Returns the revision of the first change that does not fit into the page, and its offset in that revision.
+    /// Adds changes to the page until it is full. Returns a cursor for the first change that does not fit: its
+    /// revision, and its offset in that revision.
     fn tally_history<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
         let (history, mut cursor) = (&self.history, Cursor::new(tally.query.cursor));
         let first = match (cursor.u64().map(Revision), cursor.u64()) {
@@ -114,7 +115,7 @@ impl<'s> Tally<'s> {
 
     /// Finds or adds a row, unless the page is full.
     fn row(&mut self, name: &'s [u8], is_prefix: bool) -> Option<&mut SizeRow<'s>> {
-        // Most keys count for the same row as the key before them.
+        // Most keys belong to the same row as the key before them.
         if self.rows.last().is_none_or(|last| last.name != name) {
             if let Some(index) = self.index_by_name.get(name) {
                 return self.rows.get_mut(*index);

@@ -9,6 +9,7 @@
 //! entry   02  key  created  modified  version  lease  change  [stamp]  value                in the order of keys
 //! change  03  revision  is_deletion u8  [stamp]  key  existed u8  [previous entry, without its key]   oldest first
 //! ```
+//! Each line describes a kind of part. The numbers after its name are tag bytes, in hexadecimal.
 //! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
 //! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
 

@@ -27,11 +27,12 @@ pub(super) const GRANT: u8 = 34;
 
 /// The last time that fits into a [`PackedStamp`], in the year 2109.
 const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
-/// The value of `Stamps::now` between a restore and the start entry. It differs from `UnixTime::UNKNOWN`, because a
-/// known time marks the state as one of `INSIGHT_LEVEL`.
+/// The value of `Stamps::now` between a restore and the start entry. `UnixTime::UNKNOWN` would not do, because only a
+/// known time shows that the state has reached `INSIGHT_LEVEL`.
 const RESTORED: UnixTime = UnixTime(1);
 
-/// A time and the id of an author. Seven bytes fit into the padding of a change. The default is unknown.
+/// A time and the id of an author, packed into seven bytes so that they fit into the struct padding of a change. In the
+/// default value, both are unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PackedStamp(pub [u8; 7]);
 
@@ -129,7 +130,8 @@ impl Stamps {
         self.current
     }
 
-    /// The stamp must not come from a compacted change, because the id of that change's author may have been reused.
+    /// Unpacks a stamp and looks up its author. The stamp must not come from a compacted change, because the id of that
+    /// change's author may have been reused.
     pub fn unpack(&self, stamp: PackedStamp) -> Stamp<'_> {
         Stamp { time: stamp.time(), author: self.authors.get(stamp.author()) }
     }

@@ -52,7 +52,7 @@ struct Row {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct State {
-    /// No row is missing from this position on. `None` until the first [`BackupRequest::Follow`].
+    /// All rows at or after this position are still stored. `None` until the first [`BackupRequest::Follow`].
     first: Option<u64>,
     next_row: u64,
     last_backup: Option<LastBackup>,
@@ -71,7 +71,7 @@ fn decode_state(part: &mut Cursor<'_>) -> Option<(Point, State)> {
     Some((Point::decode(part)?, from_bytes(part.rest())?))
 }
 
-/// The position of a snapshot in the stream, if `part` contains it.
+/// The point of the stream at which a snapshot was taken, if this `part` of the snapshot records it.
 pub(crate) fn point_in(part: &[u8]) -> Option<Point> {
     let (point, state) = decode_state(&mut Cursor::new(part.strip_prefix(&[STATE])?))?;
     state.first.and(Some(point))
@@ -91,7 +91,7 @@ impl Stream {
         hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
     }
 
-    /// Starts a snapshot at this point, or aborts the one in progress.
+    /// Starts a snapshot at `point`. With `None`, aborts the snapshot in progress.
     pub fn capture(&mut self, point: Option<Point>) {
         self.captured = point.zip(Some(self.state).filter(|state| *state != State::default()));
         self.rows.capture(point.is_some());
@@ -157,9 +157,10 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let (end, state) = (self.stream_end(), &mut self.stream.state);
         match request {
-            // Without a time of day, a member may run an older version. Refuse the request as that version does.
+            // While the store has no time of day, some member may still run an older version. That version refuses the
+            // request, so this one must refuse it too.
             _ if !end.time.is_known() => return Err(ExecutionError::Malformed),
-            // The compacted changes in memory differ between members, so a write must not see them.
+            // `Read` is refused in a write: it sees the compacted changes in memory, which differ between members.
             BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),
             BackupRequest::Follow => {
                 state.first.get_or_insert(end.position);

@@ -38,7 +38,7 @@ where
     K: Ord + Clone + Serialize + DeserializeOwned,
     V: Clone + Serialize + DeserializeOwned,
 {
-    /// Writes a row, or removes it. Returns the previous one.
+    /// Writes a row, or removes it if `value` is `None`. Returns the previous value.
     pub fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
         let before = self.rows.remove(&key);
         if let Some(capture) = self.capture.as_mut().filter(|_| before.is_some() || value.is_some()) {
@@ -60,7 +60,8 @@ where
         (xxh3_64_with_seed(&row, TAG.into()), row.len())
     }
 
-    /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress. An empty table is skipped.
+    /// Starts to capture the rows for a snapshot if `should_start`, and otherwise aborts the capture in progress. An
+    /// empty table needs no capture.
     pub fn capture(&mut self, should_start: bool) {
         self.capture = (should_start && !self.rows.is_empty()).then(Capture::begin);
     }

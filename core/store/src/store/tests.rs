@@ -19,7 +19,7 @@ mod stamps;
 const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
                          read-only request sorted by key";
 
-/// A store, the log index of its last request, and the log time for its next one.
+/// A store, the log index of its last request, and the log time at which its next request is applied.
 #[derive(Default)]
 pub(super) struct Harness {
     pub store: Store,
@@ -39,7 +39,8 @@ impl Harness {
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
-            // The stores are not compared during a snapshot, which may have saved entries before the rollback.
+            // During a snapshot the two stores may differ: the refused request may have saved entries for the
+            // snapshot before it was rolled back.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
@@ -382,7 +383,8 @@ fn old_revisions_are_read_until_they_are_compacted() {
     assert_eq!(harness.run_one(read_all_at(50)), states[4]);
 }
 
-/// The test has enough keys for hints. So single keys are found by their hash, while ranges use the ordered map.
+/// With this many keys, the store builds its hash index (the hints). Single-key reads then use that index, while
+/// range reads use the ordered map.
 #[test]
 fn single_key_reads_agree_with_range_reads_at_every_revision() {
     let mut harness = Harness::default();
@@ -474,7 +476,7 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
 }
 
 #[test]
-fn large_requests_lift_the_lease_key_limit_and_deletion_events_are_fragmented() {
+fn allow_large_lifts_the_lease_key_limit_and_deletion_events_are_fragmented() {
     let mut harness = Harness::default();
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     for key in (0..200).map(|key| vec![key; 100_000]) {
@@ -530,7 +532,7 @@ fn mass_lease_expiry_spans_several_batches() {
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
     let mut reply = Vec::new();
     harness.store.query(&encode(&[Operation::ShowLease { lease: LeaseId(3), keys: false }]).unwrap(), &mut reply);
-    assert_eq!(show(&reply), "refused: lease 3 has ended or never existed", "a lease ends before it is revoked");
+    assert_eq!(show(&reply), "refused: lease 3 has ended or never existed", "expired, but not revoked yet");
     assert_eq!(harness.store.next_expiry(), Some(harness.log_time), "the next expiry is never in the past");
     harness.check(&[Operation::count(Keys::ALL)], 22, "0");
 }
@@ -684,7 +686,7 @@ fn a_revision_with_large_previous_values_is_split_and_shares_no_message() {
     harness.run(&[put(b"d", b"")]);
     harness.run(&[Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false }]);
     let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
-    // All messages are appended to one buffer. The bytes of earlier messages must not count.
+    // All messages are appended to one buffer. Earlier messages must not count toward the size of the next one.
     let (mut cursor, mut bytes) = (EventCursor::from(Revision(3)), Vec::new());
     let messages = [(); 3].map(|()| {
         let start = bytes.len();

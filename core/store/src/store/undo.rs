@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::Revision;
 
-/// A key, its entry unless it is deleted, and the position of its latest change.
+/// A key, its entry (`None` if the key is deleted), and the position of its latest change in the history.
 type KnownKey<'s> = (&'s Key, Option<&'s Entry>, Position);
 
 impl Store {
@@ -33,7 +33,8 @@ impl Store {
         let start = self.history.first_at(scope.first);
         for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
             let candidate = if latest >= start { self.candidate(known, scope) } else { None };
-            // A key that already has the wanted value is charged too, because comparing the values takes time.
+            // Every candidate counts against the reply's byte limit, even if the key already has the wanted value,
+            // because comparing the values takes time.
             let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
             if visited == self.work_limits.range_keys || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err()) {
                 next = Some(key.as_slice());
@@ -48,7 +49,7 @@ impl Store {
         Ok(())
     }
 
-    /// `None` if the scope has no change of the key.
+    /// What an undo of `scope` would restore for a key. `None` if the scope contains no change of that key.
     fn candidate<'s>(&'s self, (key, current, latest): KnownKey<'s>, scope: Scope) -> Option<Candidate<'s>> {
         let (history, key) = (&self.history, key.as_slice());
         let changed = history.get(latest)?.revision;
@@ -63,7 +64,7 @@ impl Store {
         Some(Candidate { key, wanted, current, changed, has_newer_change: changed > scope.last })
     }
 
-    /// The keys that exist or whose deletion is retained, in order.
+    /// The existing keys, and the deleted keys whose deletion is still in the history, in key order.
     fn known_keys<'s>(&'s self, keys: Keys<'s>) -> impl Iterator<Item = KnownKey<'s>> {
         let from = Key::new(keys.first());
         let mut existing = self.entries.range(Bound::Included(&from)).peekable();
@@ -79,8 +80,8 @@ impl Store {
             .filter(|(_, entry, latest)| entry.is_some() || *latest >= self.history.first())
     }
 
-    /// The revision at which an absent key was deleted, if that deletion is retained. Ignores the current request's
-    /// changes.
+    /// The revision at which an absent key was deleted, if that deletion is still in the history. Ignores the current
+    /// request's changes.
     pub(super) fn absent_since(&self, key: &[u8]) -> Option<Revision> {
         let latest = self.history.deletion_of(&Key::new(key)).or_else(|| Some(self.entries.get(key)?.change))?;
         Some(self.history.last_in(ReadView::at(self.revision), latest)?.revision)

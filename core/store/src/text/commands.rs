@@ -67,7 +67,7 @@ pub(super) struct Word<'l> {
     pub is_quoted: bool,
 }
 
-/// Aliases of commands, as in `etcdctl`, `redis-cli` and shells. `ios` has the same ones.
+/// Aliases of commands, as in `etcdctl`, `redis-cli` and shells. The `ios` command line has the same aliases.
 const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 

@@ -49,7 +49,7 @@ pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidComm
     parser.commands(request).map(drop)
 }
 
-/// Splits a line with one command into words.
+/// Splits a line into words. The line must hold only one command.
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0 };
     parser.advance_to(line);

@@ -84,7 +84,7 @@ fn ranges_accept_the_cli_options() {
         ("ls --keys-only a/", "a/1\na/2\n"),
         ("ls --at 2", "a/1, x\na/2, y\nb, z\n"),
         ("get a/1 --at 2; count --at 2; count --prefix a/", "x; 3; 2"),
-        // The name of an option is data if it is in quotes, or if the command has no such option.
+        // An option name counts as a key or value if it is in quotes, or if the command has no such option.
         ("put k '--lease'; put --at --limit; get k; get '--at'", "OK; OK; --lease; --limit"),
         ("put --sequential q/ job; ls q/", "q/00000000000000050001; q/00000000000000050001, job\n"),
         ("delete --prefix a/ --limit 1; ls a/", "1; a/2, y\n"),

@@ -1,8 +1,9 @@
 //! Writes one page of a plan, in batches.
 //!
-//! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A step's
-//! condition also fails if an earlier attempt of this undo has already written the key. So after each batch, a read
-//! checks the steps that are not known to be written: a key is in conflict only if it does not have the wanted state.
+//! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A failed
+//! condition does not prove a conflict, because an earlier attempt of this undo may already have written the key. So
+//! after each batch, a read checks the steps that are not known to be written. A key is in conflict only if it does not
+//! have the wanted state.
 
 use super::{Action, Content, Step};
 use crate::{
@@ -21,7 +22,7 @@ pub const BATCH_BYTES_MAX: usize = 200 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Applier {
-    /// Each encoded step, with its action as far as it is known.
+    /// Each encoded step, with its action. The action is the planned one, until a reply shows that the step has failed.
     steps: Vec<(Bytes, Action)>,
     /// The positions of the steps that are still to be written.
     unwritten: VecDeque<usize>,
@@ -55,7 +56,7 @@ impl Applier {
         self.revision
     }
 
-    /// The next request, or `None` if the page is done. A read must be linearizable.
+    /// The next request, or `None` if the page is done. If the request is a read, the driver must make it linearizable.
     pub fn request(&self) -> Option<(Access, Bytes)> {
         let mut request = Vec::new();
         for position in &self.unverified {
@@ -142,7 +143,7 @@ impl Applier {
 fn write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> Transaction {
     let (relation, target) = match replaced {
         Some(_) => (Relation::Equal, Target::Modified(changed)),
-        // Absence is not enough: the key may have been created and deleted again.
+        // A check that the key is absent would not be enough: the key may have been created and deleted again.
         None => (Relation::Less, Target::Changed(changed.next())),
     };
     let operation = wanted.map_or(Operation::delete(key), |it| Operation::put_with_lease(key, it.value, it.lease));

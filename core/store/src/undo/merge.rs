@@ -1,4 +1,5 @@
-//! Computes a plan whose wanted state is in another store, such as an archive. One page of each side is in memory.
+//! Computes a plan that reverts the cluster's keys to their state in another store, the *source*, such as an archive.
+//! Only one page of each store is in memory at a time.
 
 use super::Candidate;
 use crate::{
@@ -25,7 +26,7 @@ pub struct Merge {
     with_leases: bool,
     /// The keys that are still to be read from the source.
     unread: Option<KeyRange>,
-    /// The source's last page, as a list of pairs.
+    /// The page that was read from the source most recently, as a list of pairs.
     wanted: Bytes,
     /// The part of that page's key range that is still to be read from the cluster.
     uncompared: Option<KeyRange>,
@@ -52,7 +53,8 @@ impl Merge {
         Some((side, encode_list(&[operation]).into()))
     }
 
-    /// Returns a list of [`Step`](super::Step)s.
+    /// Processes the reply to the last read. Returns the plan's next [`Step`](super::Step)s as an encoded list, which
+    /// may be empty.
     pub fn on_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<Bytes, ReplyError> {
         match (self.unchecked_leases.pop_first(), Reply::only_outcome(reply)) {
             (Some(_), Ok(OperationReply::Lease { .. })) => {}

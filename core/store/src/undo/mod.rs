@@ -1,4 +1,4 @@
-//! Undo: new writes that give keys an earlier state.
+//! Undo returns keys to an earlier state by means of new writes.
 //!
 //! A plan is a list of [`Step`]s in the order of their keys. A [`Planner`] reads a plan from the history, and a
 //! [`Merge`] computes one from another store. An [`Applier`] writes one page of a plan. None of the three has a clock
@@ -6,8 +6,8 @@
 //! failure or an unknown outcome, the driver sends the same request again. `ios`, the gateway and the simulator are
 //! such drivers, so they all run the same code.
 //!
-//! Each write has the condition that its key has not changed since the plan was made. A write changes its key, so a
-//! repeated or delayed request has no further effect.
+//! Each write has the condition that its key has not changed since the plan was made. The write itself changes the key,
+//! so the condition fails for a repeated or delayed copy of the request.
 
 mod applier;
 mod merge;
@@ -66,12 +66,12 @@ pub(crate) struct Candidate<'a> {
     pub current: Option<Pair<'a>>,
     /// See [`Step::changed`].
     pub changed: Revision,
-    /// Whether the key has changed again after the changes that are taken back.
+    /// Whether the key has a change that is newer than the changes to undo.
     pub has_newer_change: bool,
 }
 
 impl<'a> Candidate<'a> {
-    /// `None` if the key has the wanted state.
+    /// The step for this key, or `None` if the key already has the wanted state.
     pub fn step(&self, with_leases: bool, is_alive: impl Fn(LeaseId) -> bool) -> Option<Step<'a>> {
         let content = |pair: Pair<'a>| Content { value: pair.value, lease: pair.metadata.lease };
         let (wanted, current) = (self.wanted.map(content), self.current.map(content));

@@ -17,7 +17,7 @@ impl Planner {
         Self { scope, rest: Some(keys.into()) }
     }
 
-    /// If `last` was `Revision(0)`, the first reply replaces it with the store's revision at that time.
+    /// The scope of the plan. If its `last` was `Revision(0)`, the first reply sets `last` to that reply's revision.
     pub fn scope(&self) -> Scope {
         self.scope
     }
@@ -33,7 +33,7 @@ impl Planner {
         Some(encode_list(&[Operation::PlanUndo(query)]).into())
     }
 
-    /// Returns a list of [`Step`](super::Step)s.
+    /// Handles the reply to [`Self::request`], and returns that page's encoded list of [`Step`](super::Step)s.
     pub fn on_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<Bytes, ReplyError> {
         let OperationReply::UndoPlan(page) = Reply::only_outcome(reply)? else { return Err(ReplyError::Unexpected) };
         if self.scope.last == Revision(0) {

@@ -1,4 +1,5 @@
-//! Plans and writes against a store whose pages have three keys. The simulator adds faults.
+//! Tests that plan and apply an undo, on a store that returns three keys per page. Undo under faults is tested in the
+//! simulator.
 
 use super::{Applier, Merge, Planner, Scope, Side, Step};
 use crate::{ExecutionError, Keys, Limits, List, Operation, ReplyError, Store, WorkLimits, encode_list, text};
@@ -13,7 +14,7 @@ use iosdb_core::{
 struct Cluster(Store);
 
 impl Cluster {
-    /// The first line gets revision 2. The leases 7 and 8 exist.
+    /// A store that has granted the leases 7 and 8, and then executed `lines`. The first line gets revision 2.
     fn after(lines: &[&str]) -> Self {
         let limits = Limits { value_bytes_max: 10, ..Limits::default() };
         let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
@@ -108,7 +109,7 @@ fn changes_after_the_plan_are_conflicts_and_a_compaction_does_no_harm() {
 }
 
 #[test]
-fn own_writes_are_no_conflicts_after_a_lost_or_brief_reply() {
+fn own_writes_do_not_count_as_conflicts_after_a_lost_or_brief_reply() {
     for is_brief in [false, true] {
         let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
         let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
@@ -124,7 +125,7 @@ fn own_writes_are_no_conflicts_after_a_lost_or_brief_reply() {
 }
 
 #[test]
-fn deletions_come_back_with_the_last_value_and_other_writes_stay() {
+fn deletions_only_restores_deleted_keys_to_their_last_value_and_keeps_other_writes() {
     let mut cluster =
         Cluster::after(&["put a 1; put b 1", "delete a", "put b 2; put c 2; put d 2", "delete b; delete c"]);
     assert_eq!(cluster.undo(Scope { deletions_only: true, ..revisions(3, 5) }), "restore a, restore b, restore c");
@@ -132,7 +133,7 @@ fn deletions_come_back_with_the_last_value_and_other_writes_stay() {
 }
 
 #[test]
-fn leased_keys_need_the_option_and_locks_are_never_written() {
+fn leased_keys_are_undone_only_on_request_and_locks_are_never_written() {
     let mut cluster = Cluster::after(&[
         "put a 1 --lease 7; put b 1 --lease 8; put l/7 1 --lease 7",
         "delete a; delete b; put c 2 --lease 7; delete l/7; put m/7-of-2 2 --lease 7",

@@ -39,8 +39,8 @@ impl Election {
         lock.acquire().await.map(Leadership)
     }
 
-    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails, as
-    /// [`Election::campaign`] does.
+    /// The current leader, if there is one. Like [`Election::campaign`], this method fails if unrelated data is stored
+    /// under the election's name.
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
         let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());

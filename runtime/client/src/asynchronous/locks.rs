@@ -1,4 +1,4 @@
-//! Locks, semaphores, and leases that are kept alive. Their recipes run on the background thread, and the types here
+//! Locks, semaphores, and self-renewing leases. Their recipes run on the background thread, and the types here
 //! wait for the recipes' reports.
 
 use super::Store;
@@ -234,7 +234,8 @@ impl Drop for RunningRecipe {
     }
 }
 
-/// Dropping this marks the claim as ended, so that no lock appears to be held after the background thread panics.
+/// Publishes a recipe's reports. Dropping it marks the claim as not held, so that no lock appears to be held after the
+/// background thread panics.
 struct Reporter(Publisher<Progress>);
 
 impl Reporter {
@@ -263,7 +264,7 @@ pub(super) struct Progress {
     /// The proclamation in progress. It stays here even if its future is dropped, so that its result is not mistaken
     /// for that of a later proclamation.
     pub proclamation: Option<Proclamation>,
-    /// The latest report of a leader, until the observer's stream takes it. `Some(None)` reports that nobody leads.
+    /// The latest report of who leads, until the observer's stream takes it. `Some(None)` reports that nobody leads.
     pub leader: Option<Option<Leader>>,
     end: Option<End>,
 }

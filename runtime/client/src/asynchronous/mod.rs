@@ -17,7 +17,7 @@
 //! ```
 //!
 //! A store and its clones share one background thread, which does all I/O. So the futures are `Send`, run on both
-//! schedulers of tokio, and never block. A busy runtime does not make leases expire.
+//! schedulers of tokio, and never block. Leases stay alive even while the tokio runtime is busy.
 //!
 //! # Cancellation
 //! Any future may be dropped at any time, for example by `select!` or `timeout`. A future that was never polled has

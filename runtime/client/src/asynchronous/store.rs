@@ -168,7 +168,7 @@ impl Store {
         Watch::start(self.worker.clone(), request, revision)
     }
 
-    /// The last `limit` changes of a key, newest first. The key's last write is known even after a compaction.
+    /// The last `limit` changes of a key, newest first. A compaction does not remove the key's last write.
     pub async fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
         self.read_history(ChangeQuery { limit, ..ChangeQuery::new(Keys::One(key.as_ref())) }).await
     }
@@ -253,9 +253,9 @@ impl Store {
         self.worker.run_recipe(make, on_report).map(drop)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. In that case, watches and
-    /// locks wait forever for their original cluster. So if this returns `true` and a read then fails, create a new
-    /// store.
+    /// Whether a different cluster seems to answer at the addresses now, as after a restore. In that case, watches and
+    /// locks wait forever for their original cluster. If this returns `true`, try a read. If the read fails, create a
+    /// new `Store`.
     pub fn seems_replaced(&self) -> bool {
         self.worker.seems_replaced()
     }

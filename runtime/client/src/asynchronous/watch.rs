@@ -27,7 +27,7 @@ const CHANGES_PER_YIELD: u32 = 128;
 /// Dropping the stream ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The stream
-/// ends after an error: the store was closed, or compaction has discarded the next change. In the latter case, start a
+/// ends after an error: the store was closed, or compaction has discarded the next change. After a compaction, start a
 /// new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch {

@@ -17,8 +17,8 @@ impl Lock {
         Self(self.0.ttl(ttl))
     }
 
-    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by `limit`. The default is to wait forever.
+    /// Sets how long to wait for the lock to become free. The default is to wait forever. With zero, the lock is
+    /// acquired only if it is free now. `limit` does not apply to the cluster's answers: the store's timeout does.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self(self.0.wait_timeout(limit))
     }

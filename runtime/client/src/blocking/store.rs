@@ -233,8 +233,8 @@ impl Range {
         block_on(self.0.keys())
     }
 
-    /// Reads the changes of the keys, newest first. [`Range::at`] is the last revision, and [`Range::limit`] the
-    /// maximum number of changes.
+    /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
+    /// [`Range::limit`] sets the maximum number of changes.
     pub fn history(self) -> Result<Vec<PastChange>, StoreError> {
         block_on(self.0.history())
     }
@@ -254,8 +254,8 @@ impl Range {
 /// `next` waits for the next change. Dropping the iterator ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The iterator
-/// ends after an error, which means that the store was closed or that the next change is compacted. After a compaction,
-/// start a new watch and read the keys again.
+/// ends after an error. An error means that the store was closed, or that a compaction has discarded the next change.
+/// In the second case, start a new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch(asynchronous::Watch);
 

@@ -31,7 +31,7 @@ pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
 /// Prefix of the error message for a TLS failure, such as a protocol mismatch or an untrusted certificate.
 pub const TLS_FAILED: &str = "no TLS connection";
 
-/// A node's client address, and how to connect to it. An address by itself converts to a target without TLS.
+/// A node's client address, and how to connect to it. A bare address converts to a target that uses no TLS.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub address: Address,
@@ -64,7 +64,7 @@ pub fn ask_report(target: impl Into<Target>, timeout: Span) -> io::Result<Report
 
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    DirectConnection::open(&target.into(), timeout)?.ask_first(request)
+    DirectConnection::open(&target.into(), timeout)?.log_in_and_ask(request)
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -153,7 +153,7 @@ impl DirectConnection {
 
     /// Sends the only request of a new connection. Skips the login if the request needs no authentication, so that
     /// probing an unknown port never leaks a password.
-    fn ask_first(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    fn log_in_and_ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
             // Report a failure as `NoAnswer`, because the node has accepted the connection.
             self.handshake().map_err(AskError::NoAnswer)?;

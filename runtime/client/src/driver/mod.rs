@@ -9,8 +9,8 @@
 //!   connection a  connection b   TCP connections; lane i uses those in group (i mod `connections`)
 //! ```
 //! Each lane works as if it had its own connections. Three rules ensure that:
-//! - *A lane never rejoins a connection.* After a lane has left a connection, the lane gets no more messages
-//!   from there. So each message belongs to the lane's current attempt, as the client in `core/` requires.
+//! - *A lane never rejoins a connection.* After a lane has left a connection, the lane gets no more messages from it.
+//!   So each message belongs to the lane's current attempt, as the client in `core/` requires.
 //! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
 //!   may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
@@ -121,7 +121,7 @@ pub struct Completion {
 /// Changes of watched keys, or the end of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEvent {
-    /// A report of the service's events, in order. All events of one revision are in one report.
+    /// A report of the service's events, in order. The events of one revision are never split between reports.
     Events {
         watch: WatchId,
         /// Every event before this revision has been reported.
@@ -535,8 +535,8 @@ impl Driver {
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, mut found)) = self.resolver.next_result() {
             if let Ok(addresses) = &mut found {
-                // An unresponsive address uses up a whole attempt. Start at a random address, so that one unresponsive
-                // address does not block every attempt.
+                // An unresponsive address uses up a whole attempt. Start at a random address, so that the attempts do
+                // not all fail at the same one.
                 let first = random().map_or(0, |random| random as usize % addresses.len());
                 addresses.rotate_left(first);
             }
@@ -577,7 +577,7 @@ impl Driver {
         self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
     }
 
-    /// Starts a non-blocking connect to the first address. If that fails at once, tries the next one. `name` is the
+    /// Starts a non-blocking connect to the first candidate. If that fails at once, tries the next one. `name` is the
     /// `host:port` that resolved to `candidates`.
     fn connect(
         &self,
@@ -735,10 +735,10 @@ impl Driver {
         Some(connection)
     }
 
-    fn on_disconnect(&mut self, key: u64, lost: &StreamError) {
+    fn on_disconnect(&mut self, key: u64, cause: &StreamError) {
         let Some(connection) = self.drop_connection(key) else { return };
-        tracing::debug!(address = connection.address, %lost, "disconnected");
-        let error = match lost {
+        tracing::debug!(address = connection.address, lost = %cause, "disconnected");
+        let error = match cause {
             StreamError::Frame(error) => decode_error(*error).to_string(),
             StreamError::Pipe(PipeError::Tls(why)) => format!("{TLS_FAILED}: {why}"),
             StreamError::Pipe(error) => error.to_string(),

@@ -3,7 +3,7 @@
 //!
 //! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. The
 //! response to a write names a session, and goes to the lane that last sent a write in that session. An invalid
-//! response from a node may reach any lane or none; lanes ignore responses that they do not expect.
+//! response from a node may reach any lane or none. That is harmless, because a lane ignores unexpected responses.
 
 use iosdb_core::{
     SessionId,

@@ -31,7 +31,7 @@ pub(super) struct SharedConnection {
 }
 
 impl SharedConnection {
-    /// Creates a connection that is still connecting to `address`, with `lane` attached.
+    /// Creates a connection to `address` that is not established yet, with `lane` attached.
     pub(super) fn new(
         stream: Stream<ClientResponse>,
         address: String,

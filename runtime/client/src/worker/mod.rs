@@ -57,7 +57,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// Calls waiting for driver capacity, ordered by deadline, but with lease refreshes first. A dropped future
+    /// Calls that wait for room in the driver: lease refreshes first, then the others by deadline. A dropped future
     /// removes its call, so the queue holds at most one call for each live future.
     calls: BTreeMap<(Time, TaskId), Call>,
     /// The thread takes all pending commands in each iteration.

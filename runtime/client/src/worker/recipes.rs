@@ -15,7 +15,7 @@ pub(super) type OnReport = Box<dyn FnMut(Report) + Send>;
 struct ActiveRecipe {
     recipe: Box<dyn Recipe + Send>,
     on_report: OnReport,
-    /// The id of the recipe's open watch in the driver.
+    /// The driver's id for the recipe's open watch.
     watch: Option<WatchId>,
     /// The deadline that is listed in [`Recipes::deadlines`].
     deadline: Option<Time>,

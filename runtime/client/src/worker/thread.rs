@@ -65,7 +65,7 @@ impl EventLoop {
         let mut queue = self.shared.queue();
         queue.is_notified = false;
         // A call whose deadline has passed needs no capacity: the driver ends it at once, as not done. A lease refresh
-        // is queued under `Time::ZERO`, so it does not wait for capacity either.
+        // does not wait for capacity either, because its key in the queue has the deadline `Time::ZERO`.
         while let Some(first) = queue.calls.first_entry()
             && (self.calls.len() < self.calls_max || first.key().0 <= now)
         {
@@ -112,7 +112,7 @@ impl EventLoop {
         while let Some(event) = self.driver.next_watch_event() {
             let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = &event;
             match self.watches.get(watch) {
-                // Drop progress reports. They use no credit, so if kept they would pile up in an unread watch.
+                // Drop progress reports. They use no credit, so they would pile up in a watch that nobody reads.
                 Some(_) if matches!(&event, WatchEvent::Events { payload, .. } if payload.is_empty()) => {}
                 Some(watch) => watch.update(|events| events.push_back(event)),
                 None => self.recipes.handle_watch_event(&mut self.driver, event),
@@ -120,8 +120,8 @@ impl EventLoop {
         }
     }
 
-    /// Returns [`StoreError::Unreachable`] for a call that timed out as not done, if no member has refused the call and
-    /// some connection has failed.
+    /// Converts an outcome to the result of a call. The result is [`StoreError::Unreachable`] if the call timed out
+    /// without taking effect, no member refused it, and some connection has failed.
     fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
         if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
             let errors = self.driver.connection_errors().map(|(address, error)| format!("{address}: {error}"));

@@ -28,10 +28,10 @@ const GUARANTEED_SHARE_DIVISOR: usize = 64;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
-/// The most [elements](json::count_elements) in one body.
+/// Maximum number of [elements](json::count_elements) in one JSON body.
 const JSON_ELEMENTS_MAX: usize = 1 << 17;
-/// The time that a tenant is charged for each element that it decodes: several times the real cost. A tenant waits
-/// while its charges are more than [`JSON_BURST`] ahead of the clock.
+/// The time that a tenant is charged for each element that it decodes: several times the real cost. The charges are
+/// paid off as time passes. A tenant waits while its unpaid charges exceed [`JSON_BURST`].
 const JSON_ELEMENT_COST: Span = Span::nanos(4000);
 const JSON_BURST: Span = Span::millis(20);
 
@@ -150,9 +150,9 @@ impl Call {
         }
     }
 
-    /// Whether this call's tenant may reserve memory although the memory for requests is full. This guaranteed share
-    /// protects a tenant from the heaviest tenant. The share applies only while all tenants except the heaviest
-    /// together stay within the limit, so the shares of many tenants cannot add up without bound.
+    /// Whether this call's tenant may reserve memory although the memory for requests is full. Each tenant has a
+    /// guaranteed share, so that the tenant with the most memory cannot lock the others out. The guarantee holds only
+    /// while the sum of those others is within the limit. Otherwise the shares could add up without bound.
     fn is_within_share(&self) -> bool {
         let (limit, reserved) = (self.limits().request_memory_max, &self.shared.borrow().reserved_bytes);
         reserved.of(self.inbox.borrow().tenant) <= limit / GUARANTEED_SHARE_DIVISOR
@@ -271,7 +271,7 @@ impl Call {
         self.shared.borrow().limits
     }
 
-    /// Records the limit `name` if `is_reached` is set. Returns `is_reached`.
+    /// Records that the limit `name` was reached, if `is_reached` is set. Returns `is_reached`.
     pub fn record_limit(&self, name: &'static str, is_reached: bool) -> bool {
         self.shared.borrow().reached_limits.record(name, is_reached)
     }
@@ -295,7 +295,8 @@ impl Call {
         let (limits, deadline) = (self.limits(), self.now() + WAIT_TIMEOUT);
         let must_wait = || {
             let memory = &self.inbox.borrow().memory;
-            // Compare with a threshold, not zero: the end-of-request event in the inbox always takes a few bytes.
+            // A call with at most `SMALL_REQUEST_BYTES` counts as holding no memory. A test for zero would not work,
+            // because the end-of-request event in the inbox always takes a few bytes.
             let bytes_of_others = memory.total() - memory.bytes;
             memory.bytes <= SMALL_REQUEST_BYTES
                 && bytes_of_others > 0

@@ -24,7 +24,7 @@ use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash};
 use sha2::{Digest, Sha256};
 
 const CACHED_TOKENS_MAX: usize = 4096;
-/// A verified token is accepted without asking the store again for at most its TTL divided by this number.
+/// A verified token is cached for at most its TTL divided by this number. After that, the store is asked again.
 const CACHE_TTL_DIVISOR: u64 = 10;
 const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
 const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
@@ -84,8 +84,8 @@ impl Call {
         }
     }
 
-    /// Checks that the name in the caller's certificate belongs to a user. Otherwise a follower would forward the
-    /// writes of an unknown user into the log.
+    /// Checks that the name in the caller's certificate belongs to a user. Without this check, a follower would forward
+    /// the writes of an unknown user into the log.
     pub async fn check_certified_user(&self) -> Result<(), Error> {
         let Principal::Certified(name) = self.caller.borrowed().principal() else { return Ok(()) };
         let revision = self.auth_status().revision;
@@ -163,7 +163,7 @@ impl Call {
                 _ if !self.auth_status().is_enabled => continue,
                 _ => (None, 0),
             };
-            // A second read that finds the same password version needs no second hash.
+            // If a second read finds the same password version, the password is not hashed again.
             let is_new_version = last_tried_version.replace(version) != Some(version);
             let job = PasswordJob::Verify { password: password.clone(), hash };
             if is_new_version && self.run_job(Tenant::of_user(name), job).await?.is_some() {
@@ -281,8 +281,8 @@ impl Call {
     }
 }
 
-/// Decodes the reply to an auth request. If the session no longer caches the reply, a retry gets only a placeholder,
-/// which is reported as a timeout.
+/// Decodes the reply to an auth request. If the session no longer caches the reply, a retry gets only a placeholder.
+/// This function turns the placeholder into a timeout error.
 pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
     AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
 }

@@ -89,7 +89,7 @@ impl Drop for Memory {
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// The tenant whose fair share this call counts against.
+    /// The call counts against the fair share of this tenant.
     pub tenant: iosdb_core::fair::Tenant,
     events: VecDeque<CallEvent>,
     pub completions: Vec<(RequestId, Completion)>,

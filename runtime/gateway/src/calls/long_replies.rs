@@ -18,10 +18,10 @@ use std::{
     task::Poll,
 };
 
-/// The memory of one long range: a page from the store, its encoding, and the unread part of the previous page.
+/// The memory of one long reply: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
-/// How long a range waits for a permit before it is refused. Clients that stop reading could otherwise keep their
-/// permits, and block the range forever.
+/// How long a call waits for a permit before it is refused. Clients that stop reading keep their permits, so without
+/// this timeout the call could wait forever.
 pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl LongReply {
         Self { call: call.id, tenant, shared: call.shared.clone(), is_granted: false }
     }
 
-    /// Takes the permit if it is this call's turn.
+    /// Takes a permit if it is this call's turn. Returns whether the call holds a permit.
     pub fn is_granted(&mut self) -> bool {
         let shared = &mut *self.shared.borrow_mut();
         if next_call(shared) == Some(self.call) {

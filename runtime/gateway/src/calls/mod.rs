@@ -128,7 +128,7 @@ impl Calls {
             || !shared.passwords.done.is_empty()
     }
 
-    /// Whether the member has started.
+    /// Whether the member has started, that is, whether [`Calls::update`] has received its first status.
     pub fn has_member_started(&self) -> bool {
         self.shared.borrow().member.is_some()
     }

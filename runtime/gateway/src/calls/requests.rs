@@ -99,7 +99,7 @@ impl Call {
         }
     }
 
-    /// Executes a write without waiting for its outcome. It is executed even if this call ends.
+    /// Submits a write without waiting for its outcome. The write is not cancelled when this call ends.
     pub fn execute_detached(&self, payload: Bytes, deadline: Time) {
         self.start_request(|shared, id| {
             shared.sessions.submit(
@@ -116,7 +116,8 @@ impl Call {
         });
     }
 
-    /// Sends a request to the node without a session, and waits for the response. `request` builds it from a tag.
+    /// Sends a request to the node without a session, and waits for the response. The function `request` gets a tag
+    /// and builds the request.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         let send = |shared: &mut Shared, id: RequestId| {
             shared.sessions.send(DIRECT_CONNECTION, request(id.0).by(self.caller.clone()));
@@ -133,8 +134,8 @@ impl Call {
         matches!(self.completion(request).await, Completion::Readiness(true))
     }
 
-    /// Opens a watch at this member. [`Call::next_event`] returns its events. The member pauses after `credit` bytes,
-    /// until [`Call::add_credit`] is called.
+    /// Opens a watch at this member. [`Call::next_event`] returns its events. After sending `credit` bytes of events,
+    /// the member pauses the watch until [`Call::add_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.start_request(|shared, id| {
             let request = ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone());

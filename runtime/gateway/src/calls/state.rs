@@ -20,7 +20,7 @@ use iosdb_core::{
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often to check that the member has a leader, while a call depends on that.
+/// How often to check that the member has a leader, while a call requires a leader.
 pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
 
 /// An output that the calls pass to the gateway.
@@ -39,8 +39,8 @@ pub(crate) enum CallOutput {
 pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
-    /// Like `Driver`, for an unauthenticated write. The gateway has sent a read in its place, only to obtain the
-    /// denial.
+    /// Like `Driver`, for an unauthenticated write. The gateway has submitted a read instead of the write, only to
+    /// obtain the denial.
     UnauthenticatedWrite(HttpRequestId),
     Compactor,
 }

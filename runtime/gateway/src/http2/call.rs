@@ -35,7 +35,7 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct Stream {
     /// `None` after the last message of the client.
     body: Option<RecvStream>,
-    /// An incomplete message, or a compressed message and all bytes after it.
+    /// Received bytes that are not delivered yet: an incomplete message, or a compressed message and all that follows.
     buffer: BytesMut,
     /// The client's messages may be compressed with gzip.
     uses_gzip: bool,

@@ -41,7 +41,7 @@ use std::{
 /// further calls.
 pub(crate) const STREAMS_MAX: u32 = 1 << 16;
 /// The limit on streams at the monitoring address. It is low, because unauthenticated clients may reach that address,
-/// and each received frame makes the gateway poll all streams of the connection.
+/// and because each received frame makes the gateway poll all streams of the connection.
 pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 /// Maximum number of streams that a client may reset before the gateway accepts them. A higher number counts as an
 /// attack (CVE-2023-44487).
@@ -75,7 +75,7 @@ pub(crate) struct Http2Connection {
     calls: BTreeMap<u32, call::Stream>,
     /// The streams whose requests are not gRPC, by stream number.
     plain: BTreeMap<u32, plain::Stream>,
-    /// Bytes of replies that may still wait inside `h2`.
+    /// Bytes of replies that might still be buffered inside `h2`.
     h2_buffered_bytes: usize,
     /// The client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,

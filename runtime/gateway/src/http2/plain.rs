@@ -1,4 +1,4 @@
-//! An HTTP/2 stream that carries a request other than gRPC: for a page, for a key, or to the JSON gateway.
+//! An HTTP/2 stream that carries a non-gRPC request: a request for a page or a key, or a call of the JSON gateway.
 
 use super::send_part;
 use crate::{
@@ -125,8 +125,8 @@ impl Stream {
         self.exchange.serve(stream, request.map(Bytes::from), allowed_hosts, events);
     }
 
-    /// Passes `h2` as much of the response as flow control allows. Returns the number of bytes, or `None` if there was
-    /// no progress.
+    /// Hands the response to the `h2` crate, as far as flow control allows. Returns the number of body bytes handed
+    /// over, or `None` if there was no progress.
     pub fn send(&mut self, stream: u32, events: &mut Vec<Event>) -> Option<usize> {
         let mut sent = None;
         if self.is_finished {

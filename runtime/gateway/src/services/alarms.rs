@@ -45,14 +45,14 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// Fails if writes are failing. In etcd, listing alarms goes through the log, and `etcdctl endpoint health` relies on
-/// that. The check refreshes an empty list of leases: a write that changes nothing, is allowed under every alarm, and
-/// does not wait behind other writes.
+/// Returns an error if this member cannot perform a write. In etcd, a request to list alarms goes through the log, and
+/// `etcdctl endpoint health` relies on that. The test write is a refresh of an empty list of leases. Such a refresh
+/// changes nothing, is allowed under every alarm, and does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
     if let Some(text) = call.with_member(disk_error) {
         return Err(Error::with_text(Code::Unavailable, text));
     }
-    // Skip the check on a full disk: the client must see the NOSPACE alarm rather than an error.
+    // Skip the test write on a full disk: the client must see the NOSPACE alarm rather than an error.
     if call.with_member(|member| member.storage != Storage::Full) {
         call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
     }

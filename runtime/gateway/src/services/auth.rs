@@ -1,4 +1,4 @@
-//! The service `Auth`. The first change of users or roles raises the cluster's level, if that is necessary.
+//! The service `Auth`. If the cluster's level is below `USERS_LEVEL`, the first change of users or roles raises it.
 
 use super::cluster;
 use crate::{

@@ -15,13 +15,13 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
-/// The timeout of a membership change. It is shorter than the 5 s timeout of `etcdctl`, so that the client still learns
-/// the reason for a refusal.
+/// The timeout of a membership change. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
+/// refusal arrives before the client gives up.
 const CHANGE_TIMEOUT: Span = Span::secs(3);
 /// The minimum time to wait for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
-/// The interval at which a change is proposed again until it takes effect.
+/// Until a change takes effect, it is proposed again at this interval.
 const PROPOSAL_INTERVAL: Span = Span::millis(250);
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
@@ -107,7 +107,7 @@ pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                 let force = old_roster.voters.len() == 1;
                 match propose(call, &change, force).await? {
                     ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
-                    ClientResponse::Refused { refusal, .. } if refusal.was_never_proposed() => {
+                    ClientResponse::Refused { refusal, .. } if refusal.rules_out_execution() => {
                         Refusal::NotLeader { leader: None }.into()
                     }
                     _ => return await_epoch(call, &change, force, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
@@ -132,7 +132,8 @@ async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResp
 async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Roster, Error> {
     let mut proposed_at = call.now();
     loop {
-        // The change may still take effect, so report a denial as a timeout, whose outcome is unknown.
+        // The change may still take effect, even if reading the roster is denied. So a denial is reported as a timeout,
+        // which tells the client that the outcome is unknown.
         let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match roster.progress_of(change) {
             ChangeProgress::Done => return Ok(roster),
@@ -154,7 +155,8 @@ fn change_refused(why: impl ToString) -> Error {
     Error::with_text(Code::FailedPrecondition, why.to_string())
 }
 
-/// The learners whose ids belong to no voter. A learner that has a voter's id replaces that voter's lost disk.
+/// The learners whose ids belong to no voter. (A learner with a voter's id is not new: it replaces that voter's lost
+/// disk.)
 fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)> {
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }

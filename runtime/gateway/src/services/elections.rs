@@ -46,7 +46,7 @@ async fn write_if_leader(call: &Call, leader: &LeaderKey, operation: Operation<'
     Ok((revision, succeeded))
 }
 
-/// Waits for the observer's next read, and returns the leader that it found, if any.
+/// Waits for the result of the observer's next read, and returns the leader in that result, if any.
 async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
     let (revision, reply) = observer.next_result().await??;
     let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };

@@ -64,7 +64,7 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
     let message = call.request().await?;
-    // This call needs no user and never ends, so it must not occupy the memory for large requests.
+    // This call needs no login and never ends. So it must not hold any of the memory budget for large requests.
     if message.len() > SMALL_REQUEST_BYTES {
         return Err(error::REQUEST_TOO_LARGE);
     }

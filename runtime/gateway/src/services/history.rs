@@ -10,7 +10,7 @@ use bytes::Bytes;
 use iosdb_core::{Revision, UnixTime, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Author, ChangeQuery, Keys, Operation, StampedEvent};
 
-// `history.proto` quotes these numbers.
+// The comments in `history.proto` repeat these numbers.
 const DEFAULT_PAGE: u32 = 100;
 const PAGE_MAX: u32 = 1000;
 const DEFAULT_VALUE_LEN: u32 = 4096;

@@ -21,7 +21,7 @@ const LISTED_PARTICIPANTS_MAX: usize = 100;
 const LISTED_LEASES_MAX: usize = 1000;
 /// Once a response has reached this size, no further lock is added to it.
 const LOCKS_BYTES_MAX: usize = 128 << 10;
-/// A listing needs at most this many times the memory of the replies that it has read.
+/// The memory that a listing needs is at most this factor times the size of the replies that it has read.
 const MEMORY_FACTOR: usize = 8;
 
 pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Error> {

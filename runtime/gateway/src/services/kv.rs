@@ -41,7 +41,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends the pairs of each page as one message. A last message has the header, `count` and `more`.
+/// Sends the key-value pairs of each page as one message. A final message has the header, `count` and `more`.
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     if !ranges::can_stream(&request) {

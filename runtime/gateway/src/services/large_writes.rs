@@ -1,9 +1,9 @@
 //! Writes that touch many keys, or whose results do not fit into one reply of the store.
 //!
 //! Every member builds the reply to a write, and keeps it for retries, so the store refuses a write with a long reply.
-//! The gateway then executes the write as a large request, without its ranges and previous entries, and reads those
-//! from the history afterwards. The write is still atomic, and each read sees the state that it would have seen inside
-//! the transaction.
+//! The gateway then removes the reads (ranges and `prev_kv`) from the write, and executes the rest as a large request.
+//! Afterwards it answers the reads from the history. The write is still atomic, and each read sees the state that it
+//! would have seen inside the transaction.
 //!
 //! A read-only transaction with conditions on very many keys also goes through the log as a large request. Such a
 //! transaction blocks the member for a long time, and peers tolerate a long pause only while a log entry is being

@@ -21,7 +21,8 @@ use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
-/// The longest time to live that etcd grants, in seconds. Ios accepts such a TTL, but grants at most a hundred years.
+/// The longest time to live that etcd grants, in seconds. Ios accepts requests up to the same limit, but shortens the
+/// granted TTL to at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 
 fn lease(id: i64) -> LeaseId {

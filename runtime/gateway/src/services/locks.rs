@@ -23,7 +23,7 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
     Ok(LockResponse { header: call.header(revision), key: fence.key })
 }
 
-/// Waits until a contender has won. Returns the current revision and the contender's key.
+/// Waits until `contender` has won. Returns the current revision and the contender's key.
 ///
 /// Once the contender's key might have been created, a request that times out or finds no leader is retried. If this
 /// call failed instead, the client would call again with the same lease, and this call's delayed cleanup could delete

@@ -1,7 +1,7 @@
 //! Messages that are too long to be held in memory.
 //!
-//! Both gRPC messages and nested protobuf messages are length-prefixed. So the ranges in a long message are read twice:
-//! once to measure them, and once to send them as fast as the client reads.
+//! Both gRPC messages and nested protobuf messages are length-prefixed. So the key ranges in a long message are read
+//! twice: first to measure their encoded length, and then to send them at the client's pace.
 
 use super::long_ranges::Pages;
 use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, refusals::Limit, transport::ReplyPart};

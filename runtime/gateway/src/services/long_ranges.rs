@@ -2,8 +2,8 @@
 //!
 //! - In descending key order, a first pass finds where each page begins. The pages are then read from last to first.
 //! - In other orders, a first pass collects the keys with their revisions, and sorts them. With a `limit`, the pass
-//!   keeps only the first keys. The values are then read key by key. A sort by value is the exception: its first pass
-//!   already holds the values in memory.
+//!   keeps only the keys that sort first. The values are then read key by key. A sort by value needs no such reads,
+//!   because its first pass has already collected the values.
 
 use super::{
     long_messages::{Items, LongMessage},

@@ -123,11 +123,11 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 }
 
 /// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a leader,
-/// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
+/// the backup contains what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::MISSING_REQUEST)?;
-    // Get the revision with a write, not a read. A member has no snapshot until the log has an entry, and the write
-    // adds one.
+    // Get the revision with a write, not a read. A member cannot take a snapshot of an empty log, and the write
+    // adds a log entry.
     let current = call.latest_revision(ExecutionMode::Write).await?;
     if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);

@@ -178,8 +178,8 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The result of each operation in a reply of the store. If the reply was lost and the session no longer stores a copy,
-/// the request counts as timed out.
+/// The result of each operation in a reply of the store. If the first reply was lost and the session has kept only its
+/// brief form, the request counts as timed out.
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),

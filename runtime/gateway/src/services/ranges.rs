@@ -4,8 +4,8 @@
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
 //! operation.
 //!
-//! The store can sort only what fits into one reply. So the store sorts a range only if it has a `limit` and the result
-//! fits. The gateway sorts all other ranges.
+//! The store can sort only what fits into one reply. So the store sorts a range only if the request has a `limit` and
+//! the result fits. The gateway sorts all other ranges.
 //!
 //! A response with several pages is never held in memory: see [`super::long_ranges`].
 
@@ -95,7 +95,7 @@ pub(super) fn needs_count(request: &RangeRequest) -> bool {
     !request.count_only && (is_limited || is_filtered(request))
 }
 
-/// Whether `RangeStream` serves the request.
+/// Whether the method `RangeStream` supports the request.
 pub(super) fn can_stream(request: &RangeRequest) -> bool {
     order(request) == Order::default() && !is_filtered(request)
 }
@@ -309,7 +309,7 @@ impl PartialRange {
         Ok(())
     }
 
-    /// Whether the response needs more pages, not only a count.
+    /// Whether more pages remain to be read. An unfinished count alone does not make a range long.
     pub fn is_long(&self) -> bool {
         self.next_read_key.is_some()
     }
@@ -341,8 +341,8 @@ impl PartialRange {
         Ok(std::mem::take(&mut self.response.kvs))
     }
 
-    /// Waits for enough memory for all pairs, and allocates the vector once: growing it step by step could double the
-    /// footprint. Returns the bytes charged, excluding keys and values.
+    /// Waits until there is memory for a vector of all pairs, and allocates the vector once: growing it step by step
+    /// could double its memory use. Returns the bytes charged for the vector. Keys and values are charged later.
     async fn reserve_all(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<usize, Error> {
         let mut counted = Self::unread(&RangeRequest { count_only: true, ..request.clone() }, self.strategy);
         counted.count_remaining(call, request, snapshot).await?;

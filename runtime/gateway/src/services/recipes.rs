@@ -22,8 +22,8 @@ const RETRY_DELAY: Span = Span::millis(100);
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
 
-/// Drives a recipe that has one request at a time. Dropping the driver releases the recipe, so a call that fails or is
-/// cancelled while it waits leaves no key behind.
+/// Drives a recipe that sends one request at a time. Dropping the driver releases the recipe, so a call that fails or
+/// is cancelled while it waits leaves no key behind.
 pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,

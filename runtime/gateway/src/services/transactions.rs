@@ -224,7 +224,7 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
 /// or as empty.
 fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
     let keys = keys(&compare.key, &compare.range_end);
-    // A compare whose result is always `holds`: no key has the version `u64::MAX`.
+    // Builds a compare with the constant result `holds`. It works because no key has the version `u64::MAX`.
     let always = |holds| {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
         store::Compare { keys, relation, target: Target::Version(u64::MAX) }
@@ -279,8 +279,8 @@ pub(super) struct Unread {
 /// A transaction response in which some key-value pairs remain to be read.
 pub(super) struct PartialTxn {
     pub response: TxnResponse,
-    /// The outstanding reads, sorted by the index of their operation among the executed ones. Nested transactions are
-    /// flattened for this numbering.
+    /// The outstanding reads in order, each with the position of its operation. Positions count the executed ranges,
+    /// puts and deletions, including those in nested transactions.
     pub unread: VecDeque<(usize, Unread)>,
 }
 

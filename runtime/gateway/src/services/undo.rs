@@ -16,8 +16,9 @@ use iosdb_store::{
 const CALL_TIME: Span = Span::millis(300);
 /// A response lists at most this many written keys, and at most this many keys that are left alone.
 const LISTED_STEPS_MAX: u64 = 100;
+/// A listed key or value is truncated to this many bytes.
 const LISTED_BYTES_MAX: usize = 4 << 10;
-/// The applier's index and its request take up to this many times the bytes of a page.
+/// The memory for the applier's index and request is at most this multiple of the size of a page.
 const MEMORY_FACTOR: usize = 4;
 
 pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
@@ -54,7 +55,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
     while planner.cursor().is_some() && call.now() < deadline {
         let page = read_page(call, &mut planner, deadline).await?;
-        // A short undo request can cause large writes, so the call must reserve memory for them as for a large request.
+        // A short undo request can cause large writes, so the call reserves memory as a large request would.
         let reserved_bytes =
             if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
         call.hold(reserved_bytes)?;

@@ -1,4 +1,4 @@
-//! The service `Usage`: who uses the cluster, and what fills it.
+//! The service `Usage`: which clients use the cluster, and which keys take up its space.
 
 use super::{only_result, request};
 use crate::{
@@ -16,8 +16,8 @@ use iosdb_core::{
 use iosdb_store::{Measure, Operation, OperationReply, SEARCH_BYTES_MAX, SizeQuery, SizeRow};
 use prost::Message;
 
-/// The maximum number of rows in a page. The limit is needed because the gateway encodes a whole page as JSON without a
-/// pause.
+/// The maximum number of rows in a page. The gateway encodes a whole page as JSON without yielding, so a large page
+/// would delay other calls.
 const ROWS_MAX: u32 = 1000;
 
 pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
@@ -44,7 +44,7 @@ pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse
     sizes(call, SizeQuery { prefix: &prefix, measure: Measure::Matches(&text), cursor: &cursor, limit }).await
 }
 
-/// Asks all members about a topic. The driver has encoded the reply.
+/// Asks all members about a topic. The driver merges their answers into one encoded `R`, which is decoded here.
 pub async fn survey<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
         ClientResponse::Survey { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),

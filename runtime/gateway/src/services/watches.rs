@@ -50,18 +50,18 @@ struct StreamWatch {
     start_revision: Revision,
     /// Every event before this revision was sent.
     next_revision: Revision,
-    /// The last revision that was reported to the client. A client that resumes the watch continues after this revision
-    /// at the latest.
+    /// The last revision that was reported to the client. If the client resumes the watch, it starts no later than the
+    /// following revision.
     reported_revision: Revision,
-    /// Bytes of received events for which the member has not got new credit yet.
+    /// Bytes of events received from the member that the gateway has not yet returned to it as credit.
     consumed_bytes: u32,
     /// The events of `next_revision` received so far, if they arrive in several parts. They are held back even if the
     /// client accepts fragments, because no message of another watch may come between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     wants_fragments: bool,
-    /// The revision that this watch must reach to answer a progress request: the member's revision at the time of the
-    /// request. `None` if no request is pending.
+    /// The revision that this watch must reach before a progress request is answered. Usually it is the member's
+    /// revision at the time of the request. `None` if no request is pending.
     progress_target: Option<Revision>,
     /// Whether to send the client a progress notification when the member reports this watch's progress.
     is_notification_due: bool,
@@ -225,12 +225,12 @@ impl WatchStream<'_> {
     }
 
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
-    /// read. Fails at a learner, which serves no such read, so that the client moves to another member.
+    /// read. A learner serves no such read. There the call fails, so that the client moves to another member.
     async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // Retry the read unless this member is a learner or the caller is denied, because returning an error ends
-            // all watches of the stream.
+            // Returning an error ends all watches of the stream. So a failed read is retried, unless this member is a
+            // learner or the caller is denied.
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
@@ -312,8 +312,8 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Handles the end of a watch at the member. Reopens the watch with backoff, unless it is compacted or invalid,
-    /// or the member is overloaded.
+    /// Handles the end of a watch at the member. Reopens the watch with backoff, unless it is compacted, denied
+    /// or invalid, or the member is overloaded or has too many watches.
     async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.id_by_tag.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");

@@ -63,8 +63,8 @@ pub(crate) struct Sessions {
     reached_limits: ReachedLimits,
     seed: u64,
     outbox: Outbox,
-    /// The tenant and the size of each large request that has no outcome yet. The sessions count this memory, because a
-    /// request stays in its session after its call is cancelled.
+    /// The tenant and the size of each large request that has no outcome yet. This memory is counted here, not per
+    /// call, because a request stays in its session after its call is cancelled.
     large_requests: BTreeMap<RequestId, (Tenant, usize)>,
     large_bytes: Shares,
 }
@@ -123,8 +123,8 @@ impl Sessions {
         }
         self.uses.resize(self.pool.len(), Default::default());
         self.uses[index] = (tenant, is_urgent);
-        // Above, `is_urgent` chose the session. Below, it gives priority within the session, and only lease refreshes
-        // get that priority.
+        // The request's own `is_urgent` has only chosen the session. The flag of `Submit` means something else:
+        // priority within the session. Only lease refreshes get that priority.
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The client's only endpoint.
 const NODE: EndpointId = EndpointId(0);
-/// A placeholder for the client's cluster. It is never compared with a real one.
+/// The cluster that a session reports to its client. It is a placeholder, and is never compared with a real cluster.
 const CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(0), members: 1, quorum: 1 };
 
 /// The outputs of all sessions.

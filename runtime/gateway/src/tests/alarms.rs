@@ -42,7 +42,7 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
     let [mut above_quota, mut disk_full] = [World::new(), World::new()];
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");
-    // A full disk takes no writes, so the listing must not wait for a write.
+    // A full disk accepts no writes, so a request to list alarms must not wait for a write.
     (disk_full.storage, disk_full.stalled_requests) = (Storage::Full, Some(Vec::new()));
     for mut world in [above_quota, disk_full] {
         assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));

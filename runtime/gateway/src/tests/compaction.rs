@@ -1,4 +1,4 @@
-//! Automatic compaction by age and by memory.
+//! Tests of automatic compaction, which is triggered by the age of revisions or by memory use.
 
 use super::{World, limits::put};
 use crate::{CompactionCause, Gateway, Limits, Retention};

@@ -96,7 +96,7 @@ impl Http2Client {
         (response.status().as_u16(), self.read(response.body_mut()))
     }
 
-    /// Acts as the driver, and answers all its waiting requests with 503. Returns how many there were.
+    /// Acts as the driver: answers all requests that wait for the driver with 503. Returns how many there were.
     fn refuse_requests(&mut self) -> usize {
         let requests = self.world.gateway.take_requests();
         for HttpRequest { id, .. } in &requests {

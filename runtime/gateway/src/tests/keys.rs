@@ -146,7 +146,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
 fn more_is_true_only_if_a_key_follows_at_that_revision() {
     let mut world = World::new();
     ["a", "b", "c"].iter().for_each(|key| _ = world.put(key, "v"));
-    // None of the following keys exists at revision 4, but the store stops its scan before it has seen them all.
+    // The keys written next do not exist at revision 4. They are so many that the store stops its scan early.
     (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
     let mut read = |limit| {
         let response = world.range(&RangeRequest { limit, revision: 4, ..all() }).unwrap();

@@ -31,8 +31,8 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetU
     world.call("/etcdserverpb.KV/Txn", &TxnRequest { compare: vec![compare], success, failure }).unwrap()
 }
 
-/// Writes an object if it was last written at `revision`; revision 0 creates the object. Returns the revision of the
-/// write. If the object has changed meanwhile, returns the object's `mod_revision` as the error.
+/// Writes an object if its `mod_revision` equals `revision`, where 0 means that the object does not exist. Returns the
+/// revision of the write. If the comparison fails, returns the object's `mod_revision` as the error.
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
     let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);

@@ -121,7 +121,7 @@ fn prev_kvs_of_a_deletion_respect_backpressure() {
 }
 
 #[test]
-fn deletion_with_lost_results_is_not_reported_as_refused() {
+fn deletion_whose_prev_kvs_were_compacted_is_reported_as_executed() {
     let mut world = World::new();
     world.store = Store::new(iosdb_store::Limits { compacted_bytes_max: 0, ..Default::default() });
     (0..12).for_each(|number| put(&mut world, &format!("k{number:02}"), MIB));
@@ -212,7 +212,8 @@ fn long_ranges_wait_for_memory_instead_of_holding_pages() {
     }
 }
 
-/// 100,000 keys, and two permits for long replies, but only enough memory for the keys of one sorted reply (10 MB).
+/// A store with 100,000 keys. The gateway permits two long replies at once, but its memory suffices for the keys of
+/// only one sorted reply (10 MB).
 fn world_with_memory_for_one_sorted_range() -> World {
     let mut world = World::new();
     let keys: Vec<_> = (0..100_000).map(|number| format!("k{number:05}")).collect();
@@ -225,7 +226,7 @@ fn world_with_memory_for_one_sorted_range() -> World {
 }
 
 #[test]
-fn a_sorted_range_does_not_wait_for_that_of_another_user() {
+fn sorted_ranges_of_different_users_do_not_wait_for_each_other() {
     let mut world = world_with_memory_for_one_sorted_range();
     let sorted = RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() };
     let mut unread = world.open("/etcdserverpb.KV/Range", &[]);
@@ -244,7 +245,7 @@ fn guaranteed_shares_of_many_users_have_a_bounded_sum() {
         .map(|user| {
             world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user(&format!("user{user}")).unwrap());
             let mut call = world.open("/etcdserverpb.KV/Range", &[]);
-            // An unknown field pads the message, so that the request to the store is small.
+            // The padding is an unknown field. So the message is large, but the request to the store stays small.
             call.send(&Padded { key: "a".into(), padding: vec![0; 10_000] });
             assert_eq!(call.next::<RangeResponse>(&mut world), None);
             call
@@ -288,7 +289,7 @@ fn unread_ranges_of_one_user_do_not_block_a_large_request_of_another_user() {
 }
 
 #[test]
-fn the_writes_of_an_undo_need_room_like_a_large_request() {
+fn the_writes_of_an_undo_count_against_the_request_memory() {
     let mut world = world_with(1, 10_000);
     put(&mut world, "k00", 1);
     world.store.set_level(INSIGHT_LEVEL);

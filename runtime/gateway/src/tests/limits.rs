@@ -14,7 +14,7 @@ use iosdb_store::{Operation, encode_list};
 
 pub(super) const MIB: usize = 1 << 20;
 
-/// Writes a key directly to the store, because the test's client may be unable to read an answer.
+/// Writes a key directly to the store. A put through the test's client could hang, as some tests block its replies.
 pub(super) fn put(world: &mut World, key: &str, length: usize) {
     let value = vec![b'v'; length];
     world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)])).unwrap();
@@ -79,7 +79,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
         world.serve_requests();
     }
     assert!(memory(&world) > 8 * MIB);
-    // Dropping the calls earlier would cancel them.
+    // The calls must live until here, because dropping a call cancels it.
     drop(calls);
 }
 

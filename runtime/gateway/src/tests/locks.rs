@@ -70,7 +70,7 @@ fn cancelled_lock_call_does_not_delete_the_key_of_its_retry() {
 }
 
 #[test]
-fn lock_without_a_lease_gets_one_that_expires() {
+fn lock_without_a_lease_gets_an_expiring_lease() {
     let mut world = World::new();
     let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0)).unwrap();
     assert!(held.key.starts_with(b"m/"));

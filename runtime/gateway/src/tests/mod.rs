@@ -60,7 +60,7 @@ struct World {
     role: Role,
     storage: Storage,
     roster: Roster,
-    /// The next membership change is accepted, and then lost in a failover.
+    /// Whether the node accepts the next membership change and then loses it, as in a failover.
     loses_next_change: bool,
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
@@ -379,7 +379,7 @@ impl World {
         self.gateway.connect(CONNECTION);
     }
 
-    /// Like [`World::set_limits`], after the client has already connected.
+    /// Like [`World::set_limits`], but also replaces the client. Use it once the client has connected.
     fn reconnect_with(&mut self, limits: Limits) {
         self.set_limits(limits);
         self.client = client::Client::new("http://h:2379");

@@ -40,7 +40,7 @@ fn world() -> World {
     world_with(Gateway::new("http", Limits::default(), 1))
 }
 
-/// Reads a key with a token. Returns the caller of the read, and how the token was looked up.
+/// Reads a key with a token. Returns the caller of the read, and the read mode of the token's lookup, if any.
 fn read_with(world: &mut World, token: &str) -> (Caller, Option<ReadMode>) {
     world.requests.clear();
     let mut call = world.open("/etcdserverpb.KV/Range", &[("token", token)]);
@@ -68,7 +68,7 @@ fn recent_token_is_read_linearizably_and_invalid_token_overrides_the_certificate
 }
 
 #[test]
-fn a_token_lasts_while_it_is_used() {
+fn a_token_stays_valid_while_it_is_used() {
     for ttl in [10, 600, 3000] {
         let world = &mut world();
         let renewal = AuthRequest::RenewToken { hash: Sha256::digest("secret").into() };

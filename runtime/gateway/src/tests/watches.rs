@@ -235,7 +235,7 @@ fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     create(&mut stream, watch("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
     assert_eq!(responses(&mut stream, &mut world), expected);
-    // The progress request gets no answer as long as a watch has its start revision in the future.
+    // The progress request gets no answer while the start revision of any watch is in the future.
     ask_for_progress(&mut stream);
     create(&mut stream, watch("a", 99));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);
@@ -298,7 +298,7 @@ fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
 }
 
 #[test]
-fn a_burst_of_progress_requests_asks_once_for_each_watch() {
+fn a_burst_of_progress_requests_causes_one_node_request_per_watch() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     (0..50).for_each(|_| create(&mut stream, watch("a", 0)));

@@ -6,7 +6,7 @@ use prost_reflect::{
 };
 use serde_json::{Map, Value, json};
 
-/// etcd defines this method, and Ios does not serve it.
+/// A method that etcd defines but Ios does not serve.
 const UNSERVED: &str = "etcdserverpb.Maintenance.Downgrade";
 
 type Schemas = Map<String, Value>;

@@ -72,7 +72,7 @@ pub struct TlsSettings {
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
     pub revoked: Option<PathBuf>,
-    /// The CA file of the other kind of port (peer or client), if those CAs must be independent of `ca`.
+    /// The CA file of the other kind of port (peer or client), if its CAs must be independent of those in `ca`.
     pub unrelated_ca: Option<PathBuf>,
     /// For client ports: the common names of members, which never authenticate a user. With a shared CA, a member's
     /// certificate would otherwise log in as a user of the same name.

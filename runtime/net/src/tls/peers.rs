@@ -31,7 +31,7 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
-    /// A file with the members that may connect although the cluster does not list them: `ID HOST` on each line.
+    /// A file of members that may connect even if the cluster's configuration lacks them. Each line is `ID HOST`.
     pub admitted: Option<PathBuf>,
 }
 

@@ -32,8 +32,8 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let extend = |known: Algorithms, more: &[&'static dyn SignatureVerificationAlgorithm]| -> Algorithms {
         [known, more].concat().leak()
     };
-    // In TLS 1.2 a signature scheme specifies only the hash, so the key may be on P-521 too. TLS 1.3 is not affected:
-    // it uses only the first algorithm listed for a scheme.
+    // In TLS 1.2 a signature scheme specifies only the hash, not the curve. So the schemes named after P-256 and P-384
+    // must accept P-521 keys too. TLS 1.3 is not affected: it uses only the first algorithm listed for a scheme.
     let mapping = mapping.iter().map(|(scheme, known)| match scheme {
         SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, extend(known, &[&SHA256])),
         SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, extend(known, &[&SHA384])),

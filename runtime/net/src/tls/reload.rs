@@ -47,7 +47,7 @@ pub struct TlsStatus {
     pub reload_error: Option<String>,
     /// How many times the files were read and rejected. The count keeps growing until the files are corrected.
     pub reload_failures: u64,
-    /// The extended key usage of the certificate in use includes server authentication.
+    /// Whether the extended key usage of the certificate in use allows server authentication.
     pub is_for_servers: bool,
     /// A defect in the files in use, which might make some clients fail. Invalid dates and a wrong key usage are not
     /// reported here, but by the other fields.
@@ -123,7 +123,7 @@ impl Certificates {
     }
 
     /// Creates the session for an outgoing connection to the peer at `address`, a `host:port`. Fails if these
-    /// certificates belong to a client port.
+    /// are the certificates of the client port, not of the peer port.
     pub fn session_to(&self, address: &str) -> io::Result<Session> {
         let loaded = self.loaded();
         let config = loaded.dialer.clone().ok_or_else(|| io::Error::other("the certificates are not for members"))?;
@@ -210,7 +210,7 @@ impl Reloader {
         self.check_renewal(&new, unix_seconds)?;
         let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
-        // Losing a name or changing the issuer may be intended, so each causes only a warning.
+        // The operator may have dropped a name or changed the issuer on purpose, so each causes only a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
             tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use that name fail");
         }

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-/// The plaintext of a full TLS record.
+/// The number of plaintext bytes in a full TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
 /// One side of a TLS connection, for [`Pipe::with_tls`](crate::Pipe::with_tls).
@@ -45,7 +45,7 @@ struct Check {
     certificates: Certificates,
     /// The files used for that check.
     files: Weak<LoadedFiles>,
-    /// The Unix time at which the next certificate in the chain expires. `None` until the handshake is complete.
+    /// The earliest Unix time at which a certificate of the chain will expire. `None` until the handshake is complete.
     expires: Option<u64>,
 }
 
@@ -71,8 +71,8 @@ impl Session {
         Self { last_check: files.verifier.is_some().then(check), ..self }
     }
 
-    /// Whether the other side's certificate has expired, or the files have changed, since it was last checked. Much
-    /// cheaper than [`Session::check_again`].
+    /// Whether, since the last check, the other side's certificate has expired or this side's TLS files have changed.
+    /// Much cheaper than [`Session::check_again`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
         let Some(Check { certificates, files, expires: Some(expires) }) = &self.last_check else { return false };
         unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
@@ -110,7 +110,7 @@ impl Session {
         self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
     }
 
-    /// The common name in the verified certificate of the other side, unless it is [a member's
+    /// The common name in the verified certificate of the other side. `None` if that name is [a member's
     /// name](super::TlsSettings::member_names).
     pub fn identity(&self) -> Option<String> {
         let name = Certificate::parse(self.verified_certificate()?)?.common_name()?;

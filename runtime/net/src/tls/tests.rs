@@ -61,7 +61,7 @@ impl Fixture {
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
-    /// Connects to a member with these certificates. Returns the client and the plaintext that the member received.
+    /// Connects to a member whose certificates are `server`. Returns the client, and the plaintext that the member got.
     fn handshake(&self, server: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
         let (mut client, mut session) = (self.client(has_certificate), server.session().unwrap());
         client.writer().write_all(b"hello").unwrap();
@@ -293,7 +293,7 @@ fn authorities_of_clients_and_members_must_be_unrelated() {
         Certificates::watch(files, None).is_err_and(|error| error.why.contains("peer_names"))
     };
     let (root, stranger) = (|| fixture.authority.pem(), || stranger.authority.pem());
-    assert!(!is_refused(root(), stranger()), "the same name with another key is another authority");
+    assert!(!is_refused(root(), stranger()), "authorities with the same name but different keys are unrelated");
     assert!(is_refused(root(), stranger() + &root()));
     assert!(is_refused(root(), child.pem()) && is_refused(child.pem(), root()));
 }

@@ -25,7 +25,8 @@ use rustls::{
 };
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-/// Verifies clients: the standard verifier of `rustls`, with the certificates that it trusts.
+/// Verifies client certificates. It wraps the standard verifier of `rustls`, and keeps a list of the trusted
+/// certificates for this module's own checks.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub standard: Arc<dyn ClientCertVerifier>,
@@ -227,7 +228,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// This session's role in the connection. Selects the hint in error messages.
+/// The role of the local end of a connection. It selects the hint in error messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Side {
     Client,

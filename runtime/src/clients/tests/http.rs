@@ -33,7 +33,7 @@ fn a_refused_client_that_stays_connected_causes_no_work() {
     socket.write_all(&[0xff; 100]).unwrap();
     fixture.read_to_end(&mut socket);
     (0..3).for_each(|_| fixture.turn());
-    assert_eq!(fixture.connection_count(), 1, "the client has time to close it");
+    assert_eq!(fixture.connection_count(), 1, "the client gets time to close the connection");
     assert!(fixture.clients.deadline().is_some_and(|at| at > fixture.now));
     let mut events = Events::with_capacity(16);
     fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();

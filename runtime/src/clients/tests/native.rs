@@ -204,7 +204,7 @@ fn unidentified_connections_take_no_memory_from_identified_ones() {
 }
 
 #[test]
-fn one_iteration_reads_a_limited_number_of_bytes() {
+fn one_turn_reads_a_limited_number_of_bytes() {
     let mut fixture = Fixture::new(100);
     let mut sockets: Vec<TcpStream> = (0..64).map(|_| fixture.connect()).collect();
     for socket in &mut sockets {
@@ -227,7 +227,7 @@ fn one_iteration_reads_a_limited_number_of_bytes() {
 #[test]
 fn busy_clients_do_not_starve_others() {
     let mut fixture = Fixture::new(100);
-    // Each client sends without pause, and one iteration reads from at most four of them.
+    // Each client sends without pause, and one turn reads from at most four of them.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     let requests =

@@ -27,7 +27,7 @@ impl Fixture {
 }
 
 #[test]
-fn protocol_is_detected_from_single_bytes() {
+fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
     let mut fixture = Fixture::new(10);
     assert_eq!(&fixture.exchange(KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
     assert_eq!(fixture.exchange(HTTP2, 1).1[3], 4, "a SETTINGS frame");
@@ -71,11 +71,11 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     assert_eq!(
         (fixture.get("/readyz").0, fixture.get("/metrics").0),
         (200, 200),
-        "probes are answered above the limit"
+        "probes are answered even when the connection limit is reached"
     );
     assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
 
-    // The HTTP/1.1 connection is evicted. The native one is older, but it may be waiting for a watch event.
+    // The HTTP/1.1 connection is evicted. The older native one stays, because it may be waiting for a watch event.
     fixture.now = fixture.now + Span::secs(2);
     let mut fifth = fixture.connect();
     fixture.turn_until(|_| is_closed(&mut http1));
@@ -197,7 +197,7 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
 }
 
 #[test]
-fn surplus_connection_evicts_one_that_has_become_idle() {
+fn connection_above_the_limit_evicts_an_idle_connection() {
     let mut fixture = Fixture::new(1);
     let (mut idle, _) = fixture.exchange(KEEP_ALIVE, 99);
     let mut surplus = fixture.connect();

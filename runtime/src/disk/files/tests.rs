@@ -79,7 +79,7 @@ fn adjacent_and_separate_writes_reach_their_offsets() {
     }
 }
 
-/// Writes as the journal does: appends id slots and records to two regions of a file. Two clones of `Files` take
+/// Imitates the journal's writes: appends id slots and records to two regions of a file. Two clones of `Files` take
 /// turns, standing in for two threads.
 #[test]
 fn writes_keep_the_data_around_them_in_every_mode() {
@@ -181,7 +181,7 @@ fn transient_errors_are_retried() {
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     let health = || files.health().storage(Time::ZERO);
     assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "the file does not exist");
-    // `/dev/full` stands in for a segment whose write finds the disk full, although its blocks are allocated.
+    // `/dev/full` imitates a segment whose blocks are allocated, but whose writes still fail for lack of space.
     std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
     assert_eq!((files.attempt(&write), health()), (Err(Storage::Full), Storage::Full));
     files.perform(&DiskAction::Remove { file: SEGMENT });

@@ -1,4 +1,4 @@
-//! Tests of when a data directory counts as gone, and of harmless changes.
+//! Tests which changes to a data directory are reported as a loss, and which are harmless.
 
 use super::*;
 use crate::disk::{Files, Persistence};

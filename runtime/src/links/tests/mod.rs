@@ -270,7 +270,7 @@ fn broken_link_reconnects() {
         sides[0].link_events(1, true) == 3 && sides[1].link_events(0, true) == 2
     });
     assert_eq!((low.link_events(1, false), high.link_events(0, false)), (2, 1));
-    assert!(is_closed(&mut duplicate), "the genuine member replaces this connection too");
+    assert!(is_closed(&mut duplicate), "the real peer's new connection replaces the duplicate");
 }
 
 #[test]

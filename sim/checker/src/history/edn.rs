@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         HistoryError { line: self.line, why }
     }
 
-    /// Advances by this many bytes, which must end at a character boundary.
+    /// Consumes this many bytes and returns them. The new position must be a character boundary.
     fn advance(&mut self, bytes: usize) -> &'a str {
         let (consumed, rest) = self.rest.split_at(bytes);
         self.line += consumed.bytes().filter(|byte| *byte == b'\n').count();

@@ -5,9 +5,9 @@
 //! {:process 0, :type :invoke, :f :append, :key "0", :value "x"}
 //! [{:process 0, :type :invoke, :f :txn, :value [[:r :x nil] [:w :y 1]]} ...]
 //! ```
-//! A process has at most one pending operation. `:ok` means done, `:info` unknown, and `:fail` not done, whatever the
-//! reason. The exception is `:fail :cas` in a Jepsen log, which means that the condition was false. The value in the
-//! `:invoke` event of a read is ignored.
+//! A process has at most one pending operation. `:ok` means that the operation was done, `:info` that its outcome is
+//! unknown, and `:fail` that it was not done. The exception is `:fail :cas` in a Jepsen log, which means that the cas
+//! was executed and its condition was false. The value in the `:invoke` event of a read is ignored.
 //!
 //! The initial state depends on the model: a register contains nil, a lock is free, and in the append model every key
 //! has an empty value. In all other models the store is empty.
@@ -291,7 +291,7 @@ struct Builder {
     pending: BTreeMap<u64, (usize, String)>,
     /// The names of all functions invoked so far, such as `read`.
     functions: BTreeSet<String>,
-    /// Whether some get was answered with no value.
+    /// Whether some `:get` has returned nil, which means that its key was missing.
     has_missing_answer: bool,
     /// Whether the input is a Jepsen log. There, a failed cas means that the value differed from the expected one.
     is_jepsen_log: bool,

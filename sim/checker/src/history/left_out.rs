@@ -1,4 +1,5 @@
-//! Corrects a history for the changes of unrecorded clients, such as clients that use locks.
+//! Some clients, such as those that use locks, are not recorded in a history. This module removes the effects of their
+//! changes from the recorded outcomes.
 
 use super::{Answer, Metadata, Outcome};
 

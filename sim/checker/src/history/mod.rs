@@ -3,7 +3,7 @@
 //!
 //! A history is a list of operations, each with the positions of its two events (begin and end) in one common order of
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
-//! outcome is *done* with an answer; *not done*, which guarantees that the operation never takes effect; or *unknown*.
+//! operation has one of three outcomes: *done* (it has an answer), *not done* (it never takes effect), or *unknown*.
 //!
 //! A history can be written as JSON lines and parsed again (`Display` and `FromStr`). [`store`] decodes requests and
 //! replies of the real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the
@@ -211,7 +211,7 @@ impl Operation {
         if self.stale { 0 } else { self.began.event }
     }
 
-    /// The event by which the operation must have taken effect; `u64::MAX` unless it is done.
+    /// The event by which the operation must have taken effect; `u64::MAX` if its outcome is not `Done`.
     pub fn deadline(&self) -> u64 {
         match (&self.outcome, self.ended) {
             (Outcome::Done { .. }, Some(ended)) => ended.event,

@@ -14,7 +14,8 @@ use iosdb_store::{
     BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
 };
 
-/// Encodes a request. The store refuses a request that writes a key twice, so no history may contain such a request.
+/// Encodes a request. Fails for a request that the store would refuse as malformed, such as one that writes a key
+/// twice. No history may contain such a request.
 pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
     for verb in verbs {

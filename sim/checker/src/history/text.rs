@@ -4,10 +4,10 @@
 //! {"event":"invoke","id":0,"process":3,"time":1200,"request":[{"put":{"key":"k","value":"v"}}]}
 //! {"event":"ok","id":0,"time":5100,"revision":7,"answers":[{"written":{"modified":7}}]}
 //! {"event":"fail","id":1,"time":5200}        not done
-//! {"event":"info","id":2,"time":5300}        unknown, as if the operation had no line for its end
+//! {"event":"info","id":2,"time":5300}        unknown outcome, the same as an operation that never ends
 //! ```
 //! A read that may be answered from an earlier state also has `"stale":true` in its `invoke` line. Keys that exist from
-//! the beginning come first: `{"event":"initial","key":"k","value":"v"}`.
+//! the beginning are listed before all events: `{"event":"initial","key":"k","value":"v"}`.
 //!
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
 //! any clock. They are for information only: the order of the lines defines the order of events.

@@ -21,8 +21,8 @@ pub enum Method {
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OrderError {
-    /// No order exists. Either the listed operations contradict each other, or every order gets stuck at the end of the
-    /// last listed operation.
+    /// No order exists. The zones layer lists operations that contradict each other. The search lists one operation:
+    /// no order explains the history up to the moment when that operation returned.
     Illegal(Vec<usize>, Layer),
     /// The check was inconclusive.
     Undecided(String),
@@ -75,8 +75,8 @@ fn order_component(
 }
 
 /// Merges the orders of the components. Each operation takes effect as soon as it has begun and its predecessors in its
-/// component have taken effect. That moment is before the operation's end, because a component's order never puts A
-/// after B if A ended before B began.
+/// component have taken effect. That moment is before the operation's end, because in a component's order, no
+/// predecessor of an operation begins after that operation has ended.
 fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 /// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
 /// undecided.
 const REPLY_BYTES_MAX: usize = 2 << 20;
-/// Stands for "no number": no key, value, operation, group or class. The value of a key that does not exist is
-/// [`Values::missing`] instead.
+/// Stands for "no number": no key, value, operation, group or class. It does not stand for the value of a
+/// missing key: that value is [`Values::missing`].
 pub const NONE: u32 = u32::MAX;
 
-/// The observation and the effect of a verb on one key.
+/// What a verb observes of one key, and how it changes that key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Action<'h> {
     /// Observes nothing and changes nothing: a read without an answer.
@@ -30,7 +30,7 @@ pub enum Action<'h> {
     Put(u32),
     /// Appends these bytes.
     Append(&'h [u8]),
-    /// Observes the first value and writes the second.
+    /// Observes that the key has the first value, and writes the second.
     Swap(u32, u32),
     /// Writes the second value if the current one equals the first.
     MaybeSwap(u32, u32),
@@ -57,7 +57,7 @@ pub struct Op {
     pub id: usize,
     /// The earliest event at which the operation can take effect.
     pub earliest: u64,
-    /// The event by which the operation must take effect; `u64::MAX` if it need not take effect.
+    /// The event by which the operation must take effect; `u64::MAX` if it may never take effect.
     pub deadline: u64,
     /// The range of its verbs in [`Component::verbs`].
     pub verbs: (u32, u32),
@@ -65,9 +65,9 @@ pub struct Op {
     pub writes: bool,
     /// Writes of the same class differ only in their times. [`NONE`] if `writes` is false.
     pub class: u32,
-    /// The key, if the operation is a blind write: it only writes one key and observes nothing. Otherwise [`NONE`].
+    /// The key of a blind write, which writes a single key and observes nothing. [`NONE`] for other operations.
     pub blind_write_key: u32,
-    /// The key, if the operation only writes one key and completely replaces its value. Otherwise [`NONE`].
+    /// The key of a blind write that replaces the whole value, unlike an append. [`NONE`] for other operations.
     pub overwritten_key: u32,
 }
 
@@ -119,7 +119,7 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
     Ok(components.map(|(group, ids)| compile(history, &keys, group, ids)).collect())
 }
 
-/// The keys of a history, and which of them are joined.
+/// The keys of a history, and the groups into which its operations join them.
 struct Keys<'h> {
     names: Interner<'h>,
     /// A union-find forest: each key points towards the first one in its group.

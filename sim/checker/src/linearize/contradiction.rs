@@ -22,7 +22,7 @@ use crate::history::{Answer, History, Operation, Outcome};
 const STEPS_MAX: u64 = 20_000;
 /// The budget of all attempts together, measured in operations processed.
 const WORK_MAX: usize = 1_000_000;
-/// The maximum number of states for the naive layer.
+/// The maximum number of states that the naive layer may visit.
 const STATES_MAX: usize = 20_000;
 
 /// Finds a small set of operations that contradict each other. `blamed` are the operations at which the search failed.
@@ -36,7 +36,7 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     // Try to weaken all operations that end after the point of failure: the contradiction rarely needs them.
     base.attempt(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
-    for order in [RemoveFirst::Earliest, RemoveFirst::Latest, RemoveFirst::Reads, RemoveFirst::Writes] {
+    for order in [WeakenFirst::Earliest, WeakenFirst::Latest, WeakenFirst::Reads, WeakenFirst::Writes] {
         let mut reduction = Reduction { history, inclusions: base.inclusions.clone(), work: base.work };
         reduction.reduce(order);
         base.work = reduction.work;
@@ -49,7 +49,7 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
 
 /// Which operations are weakened first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RemoveFirst {
+enum WeakenFirst {
     Earliest,
     Latest,
     Reads,
@@ -103,7 +103,7 @@ impl<'h> Reduction<'h> {
     }
 
     /// Weakens as many operations as possible, first in large groups, then one by one.
-    fn reduce(&mut self, order: RemoveFirst) {
+    fn reduce(&mut self, order: WeakenFirst) {
         let history = self.history;
         let mut chunk_size = self.inclusions.len().next_power_of_two();
         while chunk_size > 0 && self.work < WORK_MAX {
@@ -111,10 +111,10 @@ impl<'h> Reduction<'h> {
                 (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Whole).collect();
             let is_write = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
-                RemoveFirst::Earliest => {}
-                RemoveFirst::Latest => whole.reverse(),
-                RemoveFirst::Reads => whole.sort_by_key(is_write),
-                RemoveFirst::Writes => whole.sort_by_key(|id| !is_write(id)),
+                WeakenFirst::Earliest => {}
+                WeakenFirst::Latest => whole.reverse(),
+                WeakenFirst::Reads => whole.sort_by_key(is_write),
+                WeakenFirst::Writes => whole.sort_by_key(|id| !is_write(id)),
             }
             for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
@@ -127,7 +127,7 @@ impl<'h> Reduction<'h> {
         }
     }
 
-    /// The size of the contradiction: first the number of operations, then the number of those with a known outcome.
+    /// The size of the contradiction: the number of operations and, to break ties, how many have a known outcome.
     fn size(&self) -> (usize, usize) {
         let count = |inclusion: Inclusion| self.inclusions.iter().filter(|it| **it == inclusion).count();
         (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))

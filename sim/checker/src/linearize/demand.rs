@@ -5,15 +5,15 @@ use super::{
     values::Values,
 };
 
-/// A write is a *wildcard*, a possible source of any value, if appends can turn the written value into more than this
-/// many observed values.
+/// If appends can turn a written value into more than this many observed values, the write is a *wildcard*: it counts
+/// as a possible source of any value of its key.
 const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
     /// For each value: the operations with a known outcome that must observe the value.
     pub required_readers: Vec<u32>,
-    /// For each value: all operations that must observe it to have an effect.
+    /// For each value: the operations, with a known outcome or not, that must observe it to have an effect.
     pub all_readers: Vec<u32>,
     /// For each value: the operations that can write it, or write a prefix from which appends can produce it.
     pub producers: Vec<u32>,
@@ -23,7 +23,7 @@ pub struct Demand {
     wildcards: Vec<u32>,
     /// For each operation: where its observed values, its written values, and its wildcard keys start in `values`.
     ranges: Vec<[u32; 3]>,
-    /// These three lists of every operation, concatenated. The wildcard lists contain keys, not values.
+    /// The lists that `ranges` points to, concatenated. The wildcard lists contain keys, not values.
     values: Vec<u32>,
     /// (value, deadline, operation) for each required reader of each value, sorted.
     reader_deadlines: Vec<(u32, u64, u32)>,
@@ -170,8 +170,8 @@ impl Demand {
         &self.values[writes_at as usize..wildcards_at as usize]
     }
 
-    /// The value that an operation must observe, if it differs from the current value `state` and only a write of
-    /// exactly that value can provide it.
+    /// The value that an operation must observe. Returns `None` if that is already the current value `state`. Also
+    /// returns `None` unless the component is a register without appends, where only a write of that value provides it.
     pub fn awaited_value(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
         let [reads_at, writes_at, _] = self.ranges[op];
         let first = self.values[reads_at as usize..writes_at as usize].first().copied();

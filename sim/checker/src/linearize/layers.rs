@@ -1,6 +1,6 @@
-//! Compares every layer with the naive one on small random histories without revisions, for every data model. The test
-//! uses linearizable histories and corrupted copies of them. It runs 20,000 histories, or the number in the environment
-//! variable `IOS_HISTORIES`.
+//! Compares every layer of the checker with the naive layer, for every data model. The inputs are small random
+//! histories without revisions: linearizable ones, and corrupted copies of them. The test checks 20,000 histories,
+//! unless the environment variable `IOS_HISTORIES` gives another number.
 
 use super::{
     blackbox::{self, Method, OrderError},
@@ -106,7 +106,7 @@ struct Tally {
 fn every_layer_agrees_with_the_naive_one() {
     #[expect(
         clippy::disallowed_methods,
-        reason = "how many histories a test takes is not a configuration of the store"
+        reason = "this environment variable only sets the size of the test; it does not configure the store"
     )]
     let count = std::env::var("IOS_HISTORIES").ok().and_then(|count| count.parse().ok()).unwrap_or(20_000);
     let mut tallies: [Tally; 6] = Default::default();
@@ -125,7 +125,10 @@ fn every_layer_agrees_with_the_naive_one() {
     for ((name, _), Tally { legal, illegal, undecided, zones }) in MODELS.iter().zip(&tallies) {
         println!("{name}: {legal} legal, {illegal} illegal, {undecided} undecided, {zones} by zones");
         let all = legal + illegal;
-        assert!(illegal * 20 > all && legal * 5 > all && *undecided == 0, "{name}: the test finds too few violations");
+        assert!(
+            illegal * 20 > all && legal * 5 > all && *undecided == 0,
+            "{name}: too few histories are illegal, too few are legal, or some are undecided"
+        );
     }
     assert!(tallies[1].zones > 0 && tallies[0].zones > 0);
 }

@@ -15,10 +15,10 @@
 //! For the zones and search layers, a history is divided into independent components with as few keys as possible.
 //! Each component is checked separately ([`blackbox`]).
 //!
-//! No layer is trusted when it accepts a history: [`certify`] replays the layer's order against the model, the outcomes
-//! and real time. A rejection lists a few operations that contradict each other; if the rejection comes from the zones
-//! or search layer, the list is shrunk, and the naive layer then confirms the contradiction. The verdict is *unknown*
-//! if every applicable layer has used up its budget.
+//! When a layer accepts a history, its result is verified: [`certify`] replays the layer's order on the model, and
+//! checks it against the outcomes and real time. A rejection lists a few operations that contradict each other. If the
+//! rejection comes from the zones or search layer, the list is shrunk, and the naive layer then confirms the
+//! contradiction. The verdict is *unknown* if every applicable layer has used up its budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
@@ -152,7 +152,7 @@ pub fn shrink_contradiction(history: &History, illegal: Illegal) -> Illegal {
     }
 }
 
-/// Like [`check`], but does not reduce a contradiction: a rejection only gives the point where every order gets stuck.
+/// Like [`check`], but does not reduce a contradiction: a rejection may only show where the search got stuck.
 pub fn decide(history: &History) -> Verdict {
     let why_undecided = match revision::order(history) {
         Ok(order) => return certified_verdict(history, Layer::Revision, order),

@@ -1,6 +1,6 @@
 //! The reference model: a key-value store with revisions, implemented from the description of the real store.
 //!
-//! It shares no code with the service that it checks. A register is a store with a single key.
+//! It shares no code with the service that it checks. A register is modelled as a store with a single key.
 
 use crate::history::{Answer, Data, Metadata, Verb};
 use std::collections::BTreeMap;

@@ -20,13 +20,13 @@ pub enum OrderError {
     Undecided(String),
 }
 
-/// Finds an order that replays, as a reference for the other layers.
+/// Finds an order whose replay gives the recorded answers. Tests compare the other layers with this result.
 #[cfg(test)]
 pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     order_within(history, 200_000)
 }
 
-/// Finds an order that replays, within a limit on the number of visited states.
+/// Finds an order whose replay gives the recorded answers. Visits at most `states_max` states.
 pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, OrderError> {
     let operations = history.operations();
     let candidates: Vec<usize> = (0..operations.len())
@@ -112,7 +112,8 @@ impl Search<'_> {
         SearchResult::NoOrder
     }
 
-    /// The operations that real time allows directly after the longest order, but that did not fit there.
+    /// Builds the rejection. It lists the operations that real time allows directly after the longest order. None of
+    /// them could extend that order.
     fn illegal(&self) -> Illegal {
         let operations = self.replay.history.operations();
         let remaining = || self.candidates.iter().copied().filter(|id| !self.longest_order.contains(id));

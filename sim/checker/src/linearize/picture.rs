@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Maximum length of a label, in characters.
 const LABEL_MAX: usize = 36;
 
-/// Draws operations, given by their numbers.
+/// Draws some operations of `history`. The slice `operations` holds their positions in the history.
 pub fn draw(history: &History, operations: &[usize]) -> String {
     let by_id = |id: &usize| &history.operations()[*id];
     let mut moments: Vec<u64> = operations.iter().flat_map(|id| [by_id(id).earliest(), by_id(id).deadline()]).collect();

@@ -13,7 +13,7 @@ use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// The budget for trying fillers: this many replayed operations for each position in the order.
+/// The budget of the search for fillers, in replayed operations per position in the order.
 const STEPS_PER_OPERATION: u64 = 64;
 /// The minimum budget in replayed operations, for short histories.
 const STEPS_MIN: u64 = 100_000;
@@ -27,7 +27,7 @@ pub enum OrderError {
     Undecided(String),
 }
 
-/// Finds an order that replays.
+/// Finds an order whose replay gives the recorded answers.
 pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     let steps = steps(history)?;
     check_real_time(history, &steps).map_err(OrderError::Illegal)?;
@@ -223,7 +223,7 @@ impl<'a> Search<'a> {
         fillers[..filler].iter().any(|id| !self.is_used[*id] && operations[*id].request == *request)
     }
 
-    /// Undoes the latest choice and makes the next one. Returns false if there is none left.
+    /// Undoes choices, latest first, until a gap can take another filler. Returns false if no gap can.
     fn backtrack(&mut self) -> bool {
         while let Some(Choice { step, filler, savepoint }) = self.choices.pop() {
             let Step::Gap(revision) = self.steps[step] else { unreachable!("choices are made at gaps") };
@@ -282,8 +282,8 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             (*revision, unknown_writes.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // An operation that fits the evidence for some gap might be needed there. So gaps without evidence try such
-    // operations last.
+    // An operation that fits the evidence for some gap might be needed there. So at a gap without evidence, the search
+    // tries such operations last.
     let mut fits_evidence = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
         ids.iter().for_each(|id| fits_evidence[*id] = true);

@@ -12,12 +12,12 @@
 //!   overwrite *absorbs* the blind write, which is then marked as *silent*. Only at the end of a silent write does the
 //!   search decide whether that write took effect at the marked moment.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
-//! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has the same
-//!   known-outcome operations in effect, has used fewer unknown-outcome operations, and has more operations that may
-//!   end silently.
+//! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. In a better state, the same
+//!   operations with a known outcome are taken, fewer operations with an unknown outcome are taken, and more operations
+//!   may end silently.
 //! - *Producers.* A value must not be replaced if some operation still has to observe that value and no operation can
-//!   write it again. A value that nobody needs is not written early. If the ending operation waits for a value, a
-//!   pending operation must write it.
+//!   write it again. A value that nobody needs is not written early. If the ending operation needs a value that no
+//!   pending operation writes, no pending write is tried.
 
 use super::{
     component::{Action, CompiledVerb, Component, NONE, Op},
@@ -36,7 +36,7 @@ const WORDS_MAX: usize = 64 << 20;
 pub enum SearchResult {
     /// An order of operations, by their numbers in the history.
     Order(Vec<usize>),
-    /// No order can continue past the end of this operation.
+    /// No valid order exists. This is the operation at whose end the search stopped on its longest attempt.
     NoOrder(usize),
     /// The search is too large.
     OverBudget,
@@ -99,7 +99,8 @@ pub struct Search<'c, 'h> {
     /// Candidates of all choices, as (priority, operation). The operation `NONE` stands for a silent end.
     candidates: Vec<(u64, u32)>,
     visited: Visited,
-    /// For each class of operations: the `collection_number` when it last had a candidate, and that candidate's index.
+    /// For each class of equal operations, its latest candidate: the `collection_number` at which the candidate was
+    /// collected, and its index in `candidates`.
     class_candidates: Vec<(u32, u32)>,
     /// Incremented each time candidates are collected.
     collection_number: u32,
@@ -218,8 +219,8 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Processes events up to the end of an operation that has not taken effect, or until none is left. Returns the
-    /// position at which it stopped.
+    /// Processes events until it reaches the end of an operation that has not taken effect, or until no event is left.
+    /// Returns the position at which it stopped.
     fn advance_to_choice(&mut self, mut event: usize, state: u32) -> usize {
         while let Some(&encoded) = self.events.get(event) {
             let op = (encoded & !END_BIT) as usize;
@@ -280,8 +281,8 @@ impl<'c, 'h> Search<'c, 'h> {
         let may_end_silently = self.silent[word] & bit != 0;
         if may_end_silently {
             self.candidates.push((0, NONE));
-            // Ending silently is the only choice if no operation needs this write, either to observe the new value or
-            // to find the old value gone.
+            // Another operation may need this write, in order to observe the new value or to find the old value gone.
+            // If none does, and the write absorbs no other write, then ending silently is the only choice.
             let overwrites = self.component.ops[ending].overwritten_key != NONE && !self.observes_inequality;
             let is_needed = |value: &u32| match self.component.values.has_appends() {
                 true => !self.component.values.is_junk(*value),
@@ -394,8 +395,8 @@ impl<'c, 'h> Search<'c, 'h> {
         false
     }
 
-    /// The priority of a candidate; lower values are tried first. A candidate comes first if it is the only remaining
-    /// producer of a value and all observers of that value have begun. Those observers can then all take effect at
+    /// The priority of a candidate; lower values are tried first. A candidate comes first if two things hold: it is the
+    /// only remaining producer of a value, and all observers of that value have begun, so that they can take effect at
     /// once. Otherwise the earliest deadline decides: the candidate's own, or that of an observer of its value.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
@@ -525,8 +526,8 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// The order in which operations took effect. An operation that took effect silently did so when it was first
-    /// marked.
+    /// The order in which operations took effect. An operation that ended silently is placed at the moment when it was
+    /// marked as silent.
     fn order(&self) -> Vec<usize> {
         let mut ended_silently = vec![false; self.component.ops.len()];
         for entry in &self.undo_log {

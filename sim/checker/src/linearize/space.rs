@@ -1,6 +1,7 @@
 //! Assigns a number to each state of a component, and caches the effect of each operation on each state.
 //!
-//! The state of a single key is its value. States of several keys are stored in one long list and numbered.
+//! In a register (one key, and one verb per operation), a state's number is the key's value. In other components, the
+//! states are stored in one long list, and numbered by their position.
 
 use super::{
     component::{Action, CompiledVerb, Component, NONE},

@@ -157,7 +157,7 @@ pub(super) enum Mutation {
     OlderValue,
     /// Two operations get each other's answers.
     SwappedOutputs,
-    /// A request takes effect a second time, visible to later operations.
+    /// A request takes effect a second time, and later operations see that effect.
     DoubledEffect,
     /// An operation that was done is reported as "not done".
     FalseNotDone,
@@ -447,7 +447,7 @@ fn large_histories_need_one_pass() {
     assert!(matches!(check(&known.history().0), Verdict::Ok { layer: Layer::Revision, .. }));
 }
 
-/// The model was written from the store's description, so both must give the same answers.
+/// The model was written from the store's description, so the model and the store must give the same answers.
 #[test]
 fn model_matches_real_store() {
     use crate::history::store::{decode_outcome, encode_request};

@@ -3,13 +3,15 @@
 //! An *unknown write* is a write with an unknown outcome. Among the orders that explain a history, consider one with
 //! the fewest unknown writes. Each of these writes is then *used*: before the key is written again, some operation
 //! observes the written value, or observes that the key differs from some other value. Therefore a write can be left
-//! out in three cases: no operation uses its value; the write begins after every possible user has ended; or equal
-//! writes that began no later can cover all uses. The last case holds because each use needs only one write, and a
-//! write that began earlier can replace a later one.
+//! out in three cases:
+//! - No operation uses its value.
+//! - The write begins after the end of every operation that could use it.
+//! - There are enough other, equal writes for all uses, and none of them began after this write. Each use needs only
+//!   one write, and a write that began earlier can replace a later one.
 //!
 //! This argument applies to keys that are read, written and swapped, with one verb in each operation. For keys with
 //! appends, the module leaves out each append whose bytes occur in no observed value, and each put whose value is not a
-//! prefix of any observed value. Writes to other keys are kept, unless nobody observes those keys at all.
+//! prefix of any observed value. A key with any other kind of operation keeps all its writes.
 
 use super::contradiction::Inclusion;
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
@@ -24,8 +26,8 @@ struct Access<'h> {
     is_unknown: bool,
     began: u64,
     deadline: u64,
-    /// The observed value; `Some(None)` is a missing key. With `observes_mismatch`, the operation saw that the key does
-    /// not have this value.
+    /// The observed value; `Some(None)` is a missing key. If `observes_mismatch` is set, the meaning is reversed: the
+    /// operation saw that the key does not have this value.
     observes: Option<Option<&'h Data>>,
     observes_mismatch: bool,
     writes: Option<&'h Data>,

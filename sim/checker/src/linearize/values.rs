@@ -61,7 +61,7 @@ impl<'a> Interner<'a> {
     }
 }
 
-/// Hashes short byte strings, which most keys and values are, by folding their bytes into an integer.
+/// Hashes a byte string. Most keys and values are short, so up to 8 bytes are simply folded into an integer.
 fn hash(namespace: u32, bytes: &[u8]) -> u64 {
     let seed = u64::from(namespace) << 8 | bytes.len() as u64;
     match bytes.len() {
@@ -70,7 +70,7 @@ fn hash(namespace: u32, bytes: &[u8]) -> u64 {
     }
 }
 
-/// A prefix of `length` bytes. Of the key's sorted observed values, exactly those in `from..to` start with it.
+/// A prefix of `length` bytes. `from..to` is the range of the key's sorted observed values that start with this prefix.
 #[derive(Clone, Copy)]
 struct Node {
     key: u32,
@@ -129,8 +129,8 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// A value's key, and the range of observed values that appends can produce from the value, as positions in
-    /// [`Values::observed_numbers`].
+    /// Returns `(key, from, to)`. `key` is the key of `value`. Appends to `value` can produce the observed values at
+    /// the positions `from..to` of [`Values::observed_numbers`].
     pub fn reachable_range(&self, value: u32) -> (u32, u32, u32) {
         if value < 2 * self.key_count {
             let key = value / 2;

@@ -2,7 +2,7 @@
 
 use super::space::mix;
 
-/// The maximum number of states in one hash chain that are compared.
+/// A lookup compares at most this many states of a hash chain.
 const CHAIN_MAX: u32 = 64;
 /// Stands for a missing state.
 const NONE: u32 = u32::MAX;
@@ -47,9 +47,10 @@ impl Visited {
         false
     }
 
-    /// Whether the stored state dominates the new one: it has the same known-outcome operations in effect, its
-    /// unknown-outcome operations in effect are a subset of the new state's, and its operations that may end silently
-    /// are a superset.
+    /// Whether the stored state dominates the new one. Both must have the same `position`, and all of these must hold:
+    /// - Of the operations with a known outcome, the same ones are in effect in both states.
+    /// - Every other operation that is in effect in the stored state is also in effect in the new state.
+    /// - Every operation that may end silently in the new state may also do so in the stored state.
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.words_per_set;
         let words = &self.words[at as usize * size..][..size];

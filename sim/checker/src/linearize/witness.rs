@@ -1,8 +1,8 @@
 //! Takes the order in which the cluster executed its log, and inserts the reads that bypassed the log.
 //!
 //! A read reports the revision that it saw, so it belongs after the request that created this revision and before the
-//! next change. Operations that changed nothing at the same revision only have to respect real time, so they are
-//! ordered by start time. A stale read is treated as starting before everything else.
+//! next change. The operations between two changes all see the same state. Their order only has to respect real time,
+//! so they are sorted by start time. A stale read is treated as starting before everything else.
 
 use super::Replay;
 use crate::history::{History, Outcome};

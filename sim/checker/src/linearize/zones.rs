@@ -82,7 +82,7 @@ impl Cluster {
     const EMPTY: Cluster =
         Cluster { write: NONE, first: NONE, last: NONE, first_end: u64::MAX, last_begin: 0, was_read: false };
 
-    /// Whether the cluster is empty, or its write need not have taken effect because nobody observed it.
+    /// Whether the cluster is empty, or holds only a write whose outcome is unknown and whose value nobody read.
     fn can_be_ignored(&self) -> bool {
         self.first_end == u64::MAX
     }

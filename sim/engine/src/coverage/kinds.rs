@@ -1,7 +1,7 @@
 //! The variants of messages, requests, answers and options. Each must occur in some run of a campaign.
 //!
-//! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed.
-//! Variants after `never` need not occur.
+//! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed. The
+//! variants in a `never` list are not coverage goals: they may occur, but need not.
 
 use super::store::StoreOption;
 use crate::scenario::ClaimKind;
@@ -128,8 +128,8 @@ kinds! {
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
-    // `Divergence` and `State` are not goals: a leader stops because of divergent state only if no majority can agree
-    // with its state.
+    // `Divergence` and `State` are not goals: divergent state stops a leader only if no majority can agree with the
+    // leader's state.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };

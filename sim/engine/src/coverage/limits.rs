@@ -37,7 +37,7 @@ pub const WORKLOAD: Limits = &[
 /// The sizes of clusters. The largest is the protocol's limit.
 const NODES: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, NODES_MAX];
 
-/// Number of limits.
+/// The total number of boundary values, including the cluster sizes.
 pub const COUNT: usize = NODES.len() + value_count(CLUSTER) + value_count(WORKLOAD);
 
 const fn value_count(limits: Limits) -> usize {

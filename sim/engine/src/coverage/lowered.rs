@@ -69,8 +69,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Refusals),
     limit("client_in_flight", 1..=4, Cost::Refusals),
     limit("client_operations", 2..=8, Cost::Refusals),
-    // The generator turns this value into a limit equal to the number of clients, so there is no room for a restarted
-    // client's second session.
+    // The generator adds the number of clients minus one. So each client has room for one session, and a restarted
+    // client has no room for a second one.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
     // The lowest values of these limits leave room for an operation on one key.
@@ -88,7 +88,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_output_bytes_max", 32..=512, Cost::Segments),
     limit("gateway_session_requests_max", 1..=3, Cost::Sessions),
     limit("gateway_sessions_max", 1..=2, Cost::RefusedCalls),
-    // The lowest value allows two calls for each etcd client: its watch stream and one more call.
+    // The generator adds an offset, so that the lowest limit allows two calls for each etcd client: its watch stream
+    // and one more call.
     limit("gateway_calls_max", 1..=3, Cost::RefusedCalls),
     // The lowest value leaves room for an operation on one key. Runs with watch requests get a higher limit.
     limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),

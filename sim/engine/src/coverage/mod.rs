@@ -67,7 +67,7 @@ marks! {
     /// Members have stored batches of three views at one index. Then an `Accept` or `Accepted` for that index arrives
     /// from one of the two earlier views.
     LateAfterThreeViews = "late_after_three_views",
-    /// A member finds both corrupt records and unidentified losses in one recovery.
+    /// In one recovery, a member finds corrupt records, and also finds that its log is incomplete.
     RottenAndLost = "rotten_and_lost",
     /// A disk is damaged while the other stable members depend on copies that a member has repaired.
     ReliesOnRepairedCopy = "repaired_copy_counts",
@@ -93,13 +93,13 @@ marks! {
     NobodyRuns = "nobody_runs",
     /// A paused leader resumes when another member leads a higher view.
     DeposedLeaderWakes = "deposed_leader_wakes",
-    /// The stable members' faults end while the leader is not one of them.
+    /// The stable members are healed while a member that is not stable leads.
     LeaderNotStableMember = "leader_outside_core",
     /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
     /// A commanded transfer of leadership succeeds.
     TransferDone = "transfer_done",
-    /// A leader keeps its leadership, because no successor is able to lead, or its proposals are not executed in time.
+    /// A leader refuses a transfer, because no successor can lead, or its own proposals are not executed in time.
     TransferRefused = "transfer_refused",
     /// A leader has stepped down for a transfer, and does not hear from a new leader in time.
     TransferLost = "transfer_lost",
@@ -109,17 +109,17 @@ marks! {
     TransferToStateless = "transfer_to_stateless",
     /// A leader is asked to hand over while it has open proposals that no phase 2 quorum can store.
     TransferWithoutQuorum = "transfer_without_quorum",
-    /// A successor leads while the old leader is paused or cannot hear it, and the old lease has not run out.
+    /// A successor leads before the old lease has run out, while the old leader is paused or cannot hear the successor.
     TransferFromUnreachableLeader = "transfer_from_silenced",
     /// A leader is asked to hand over after a change of the configuration is chosen, and before its epoch ends.
     TransferDuringChange = "transfer_during_change",
-    /// A member enters a new epoch while any member repairs its log or waits for a snapshot of its lost state.
+    /// A member enters a new epoch while some member repairs its log, or has lost its state and awaits a snapshot.
     ChangeDuringRepair = "change_during_repair",
     /// A member sends the events of one revision in several messages.
     RevisionFragmented = "revision_fragmented",
     /// A retried write gets the brief form of its reply, because the sessions had no room for the whole reply.
     BriefReply = "brief_reply",
-    /// During faults, the stable members have been undisturbed for so long that they must answer a client, and they do.
+    /// The stable members answer a client during faults, after being undisturbed so long that an answer is required.
     ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
@@ -133,11 +133,11 @@ marks! {
     BackupRestored = "backup_restored",
     /// A state is restored from a base and at least two segments of an archive.
     ArchiveReplayed = "archive_replayed",
-    /// The follower of an archive is outrun by a compaction, and a moment in the gap is refused.
+    /// A compaction removes changes before they are archived, and a restore to a moment in that gap is refused.
     ArchiveGap = "archive_gap",
     /// The follower of an archive deletes an old object.
     ArchivePruned = "archive_pruned",
-    /// A segment of a crashed follower is stored after its successor has started.
+    /// A segment from a crashed follower of an archive is stored after the next follower has started.
     ArchiveLateSegment = "archive_late_segment",
     /// The members of a drill keep no journal.
     WithoutPersistence = "without_persistence",
@@ -153,7 +153,7 @@ marks! {
     ProclamationRefused = "proclamation_refused",
     /// An observer reports the winner of an election.
     LeaderObserved = "leader_observed",
-    /// The holder of a claim misses the answer to a refresh.
+    /// The holder of a claim gets no answer to a refresh in time.
     ClaimInDoubt = "claim_in_doubt",
     /// A holder loses its claim before it releases it.
     ClaimLost = "claim_lost",

@@ -6,7 +6,7 @@ use super::{Coverage, Mark};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, PutLease, Range, Reply, Watch};
 
-/// The options that are fields of an operation or a watch, and not variants of an enum.
+/// The options that are set by fields of an operation or a watch. Options that are enum variants are counted directly.
 #[derive(Clone, Copy)]
 pub(super) enum StoreOption {
     RangeAtRevision,

@@ -20,8 +20,8 @@ use iosdb_checker::history::Outcome as Answer;
 use iosdb_core::{NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
-/// Maximum number of characters in a displayed text. A longer text is truncated, and says how many characters are
-/// missing.
+/// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters
+/// are missing.
 const TEXT_CHARS_MAX: usize = 240;
 
 /// Receives the trace events of a run.
@@ -43,7 +43,7 @@ pub struct Builder {
     cut_causes: BTreeMap<BlockId, String>,
     /// The latest action of the plan.
     latest_action: String,
-    /// The start time and added delay of each current slowdown. The flag is true for a disk, false for links.
+    /// The start time and added delay of each current slowdown. The key's flag is true for a disk, false for links.
     slowdowns: BTreeMap<(NodeId, bool), (u64, Length)>,
 }
 
@@ -527,7 +527,7 @@ impl Builder {
 }
 
 /// The member that an action applies to, if that is known without the simulator's state. The parameter `it` is the
-/// member that `Target::It` stands for. Isolations are left out because the cut itself is drawn.
+/// member that `Target::It` stands for. Returns `None` for an isolation, because the diagram shows it as a cut.
 fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
     match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
         Target::Node(node) => Some(node),

@@ -3,7 +3,7 @@
 use crate::scenario::MessageKind;
 use iosdb_core::{Index, Note, View, client::ClientNote};
 
-/// A labelled event without its lane and time.
+/// How a diagram describes an event. The event's lane and time are not included.
 pub struct Label {
     /// A label of one or a few words.
     pub what: &'static str,

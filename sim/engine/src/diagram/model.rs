@@ -21,9 +21,9 @@ pub struct Diagram {
     pub left_out: Option<String>,
     /// First members, then clients.
     pub lanes: Vec<Lane>,
-    /// Views referenced by other fields, in ascending order.
+    /// The names of the views, in ascending order. Other fields refer to a view by its index in this list.
     pub views: Vec<String>,
-    /// Kinds of messages referenced by other fields.
+    /// The kinds of messages. A message refers to its kind by an index into this list.
     pub kinds: Vec<Kind>,
     /// Messages, sorted by the time of sending.
     pub messages: Vec<Message>,
@@ -67,7 +67,7 @@ pub struct Lane {
 pub struct Kind {
     /// The name used in scenarios.
     pub name: String,
-    /// The group of kinds that determines the colour of these messages.
+    /// The group to which this kind belongs. The group determines the colour of the messages.
     pub family: &'static str,
 }
 
@@ -98,7 +98,7 @@ pub struct CopyEnd {
     /// The time at which the copy arrived or was lost; the end of the run if it was still in flight.
     pub at: u64,
     pub how: CopyOutcome,
-    /// The time at which the copy began to wait, for a paused receiver or on a clogged link.
+    /// The time at which the copy began to wait, because its receiver was paused or its link was clogged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The reason for a loss.

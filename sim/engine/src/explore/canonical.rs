@@ -38,8 +38,8 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
-/// The field that counts heartbeats. The field matters only if clients read. Without reads, the search does not explore
-/// answers to heartbeats.
+/// The field that counts heartbeats. It is ignored if no client reads, because the search then does not explore answers
+/// to heartbeats.
 const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.

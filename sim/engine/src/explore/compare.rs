@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// Maximum number of messages that are delivered to one pair of merged members.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the member that it was merged into, whose id is `kept_id`. The error states the event after
+/// Compares `member` with the member that it was merged into, whose id is `kept_id`. The error names the event after
 /// which they differ.
 pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[kept_id as usize];
@@ -21,7 +21,7 @@ pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Env
     let read = member.has_readers.then(|| EventCode::read(summary.applied.next()));
     let messages = (0..tables.messages.len() as u32).filter(|message| tables.receiver(*message) == member.position());
     let messages: Vec<u32> = messages.collect();
-    // Each pair receives a different subset of the messages, so that all pairs together cover every message.
+    // A pair receives only a subset of the messages. The subset depends on `kept_id`, so it varies between pairs.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
     let deliveries = messages.iter().skip(kept_id as usize % stride).step_by(stride);
     let deliveries = deliveries.map(|message| tables.receive(kept_id, *message));

@@ -26,7 +26,7 @@ pub struct Explored {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
-    /// The steps of this trail violate a property. No shorter path violates a property.
+    /// The steps of this trail violate a property. No shorter trail violates any property.
     Violated(Finding, Box<Trail>),
     /// No visited state violates a property. The numbers show how thoroughly the assumptions of the search were
     /// checked.

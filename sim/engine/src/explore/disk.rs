@@ -1,7 +1,7 @@
 //! The disk of an explored member: the operations that have taken effect, in order.
 //!
-//! A disk is copied with every step and read only after a crash, so it stores a shared list of operations, which is
-//! cheap to copy, instead of the files.
+//! A disk is copied with every step and read only after a crash, so it does not store the files. It stores a shared
+//! list of operations, which is cheap to copy.
 
 use iosdb_core::{
     Digest, DiskAction, Index, RamDisk, View,

@@ -73,7 +73,7 @@ pub enum Event {
     },
 }
 
-/// Facts about a member that other members can rely on permanently, even after a crash.
+/// Facts about a member that stay true even if it crashes, so other members can rely on them permanently.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Record {
     /// Every acceptance that was ever durable here.
@@ -136,7 +136,7 @@ pub struct ExploredMember {
     pub candidate_view: View,
     /// The view of the pre-vote that the member has started, if any.
     pre_vote: Option<View>,
-    /// Whether clients read in this search. If so, heartbeat rounds and their answers are explored.
+    /// Whether clients send reads in this search. If so, heartbeat rounds and their answers are explored.
     pub has_readers: bool,
     /// The unanswered reads by their tags, each with the index that it must see.
     pending_reads: BTreeMap<u64, Index>,
@@ -205,7 +205,7 @@ impl ExploredMember {
         !self.pending.is_empty()
     }
 
-    /// Whether a client write is waiting for room in the window. If so, more writes only enlarge the queued batch.
+    /// Whether a client's write is waiting for room in the window. If so, further writes only join the queued batch.
     pub fn has_queued_write(&self) -> bool {
         self.node.report().queued.used > 0
     }
@@ -399,7 +399,7 @@ impl ExploredMember {
 
     // ---- Events.
 
-    /// The possible results of an event. A panic in the node is not caught.
+    /// The possible states of the member after an event, each with its sent messages. Does not catch panics.
     pub fn successors_unguarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { is_last_crash } = event {
             return self.crash_outcomes(*is_last_crash, env);

@@ -3,11 +3,11 @@
 //!
 //! ```text
 //! setup     the cluster and the bounds              program: what members run, and what clients write
-//! member    one node with its disk as a value: an event yields its successors       canonical: state equivalence
+//! member    a node and its disk as one value, and its next states after an event    canonical: state equivalence
 //! tables    each distinct member, message and step, computed once                   compare: tests the equivalence
 //! search    breadth-first over all states of the cluster                            oracles: the checked properties
 //! trail     the steps to a violation, as text       replay: runs and draws those steps
-//! complete  a whole exploration of one set-up
+//! complete  a whole exploration of one setup
 //! ```
 //! Sent messages form a set that only grows: each can arrive at any time, any number of times, or never. So loss, delay
 //! and repetition need no steps of their own. `docs/exploring.md` says how to use the search, and what the search

@@ -1,4 +1,4 @@
-//! The oracles of the search. They check a state, which includes all past acceptances, and not the path to that state.
+//! The oracles of the search. They check a state, not the path that led to it. A state includes all past acceptances.
 
 use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;

@@ -11,9 +11,9 @@ use iosdb_core::{
 #[derive(Clone, Debug)]
 pub struct Program {
     pub(crate) service: AnyService,
-    /// A write for each index from 1 on; the list repeats for later indexes. If the list is empty, clients write
-    /// in a session that does not exist, so no request is ever executed. The search then explores only the protocol,
-    /// which has fewer states.
+    /// The writes for index 1, 2 and so on. After its last write, the list starts over. If the list is empty, clients
+    /// write in a session that does not exist, so no request is ever executed. The search then explores only the
+    /// protocol, which has fewer states.
     pub(crate) writes: Vec<Bytes>,
 }
 

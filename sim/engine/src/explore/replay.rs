@@ -35,7 +35,7 @@ pub struct Replay {
 /// The result of a replay.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Replayed {
-    /// The number of the violating step, starting at 1, and the violation.
+    /// The number of the step that broke a property (the first step is 1), and the violation.
     pub finding: Option<(usize, Finding)>,
     pub trace: Vec<(Time, TraceEvent)>,
 }
@@ -56,8 +56,8 @@ impl Replay {
         self.trace.push((Time(self.steps * STEP_NANOS), event));
     }
 
-    /// Identifies a message for a step: its subject, and its ordinal (from 1) among messages with the same sender,
-    /// receiver and subject.
+    /// How a [`Step::Deliver`] names this message: by its subject, and by its position among the sent messages with the
+    /// same sender, receiver and subject. The first position is 1.
     pub fn identify(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut matching = self.matching_positions(message.from, message.to, subject);
@@ -142,7 +142,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The trace so far, with the outcome of every message.
+    /// The trace so far, plus an event for each message that was never delivered, or was delivered more than once.
     fn finish(self) -> Vec<(Time, TraceEvent)> {
         let outcome = |event: &TraceEvent| match event {
             TraceEvent::Sent { message_id, .. } => match self.sent[message_id.0 as usize].1 {

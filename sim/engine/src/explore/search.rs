@@ -5,7 +5,7 @@
 //! the number of threads, and a violation is reached by a shortest path.
 //!
 //! A *step of a member* is one event in one state of that member; the tables hold its results. A *step of the cluster*
-//! is an edge of the search: one step of a member, or for a crash one step of every member.
+//! is an edge of the search: normally one step of one member. A crash is one step of every member.
 
 use super::{
     compare::{compare, wrongly_pruned},
@@ -48,7 +48,7 @@ pub struct Choice {
     pub variant: usize,
 }
 
-/// An edge of the search tree: the number of the parent state, and the index of the step among those enabled there.
+/// An edge of the search tree: the number of the parent state, and the step's position among the parent's steps.
 #[derive(Clone, Copy, Debug)]
 struct Edge {
     from: u32,
@@ -86,7 +86,7 @@ struct WorkerResult {
     missing: Vec<Key>,
     /// Messages that were pruned because they have no effect, each with the state of its receiver.
     pruned: Table<()>,
-    /// Positions in the block of the states whose expansion is deferred, because some of their steps are missing.
+    /// States that must be expanded later, because some of their steps are missing. Each is a position in the block.
     deferred: Vec<u32>,
     found: Option<(Edge, Finding)>,
 }
@@ -388,14 +388,14 @@ impl Search {
         missing.len() == missing_at_start
     }
 
-    /// The read that a client can send to `reader`, if any. A read cannot be stale at a member that has executed
-    /// everything that any member has executed. A read at such a member is explored only if another read may follow,
-    /// because the later read might wrongly share the earlier read's confirmation.
+    /// The read that a client can send to `reader`, if any. If no member has executed more than `reader`, the read
+    /// cannot be stale. Such a read is explored only if another read may follow, because the later read might wrongly
+    /// share the earlier read's confirmation.
     fn read_event(&self, members: &[u32; MEMBERS_MAX], reader: &MemberSummary) -> Option<EventCode> {
         let reads: u8 = self.summaries(members).map(|summary| summary.reads).sum();
-        let reads_left = self.setup.reads.checked_sub(reads + 1)?;
+        let later_reads_max = self.setup.reads.checked_sub(reads + 1)?;
         let must_see = self.summaries(members).map(|summary| summary.last_executed).max()?;
-        (reads_left > 0 || reader.applied < must_see).then(|| EventCode::read(must_see))
+        (later_reads_max > 0 || reader.applied < must_see).then(|| EventCode::read(must_see))
     }
 
     /// Whether a message has no effect on arrival, now or later. Such messages are pruned, because they would multiply

@@ -21,7 +21,7 @@ pub const MEMBERS_MAX: usize = 5;
 pub struct Bounds {
     /// Maximum number of elections in the whole cluster.
     pub views: u8,
-    /// Clients write up to this index of the log.
+    /// The highest log index at which clients write.
     pub indexes: u8,
     /// Maximum number of crashes in the whole cluster: 0 or 1.
     pub crashes: u8,
@@ -35,7 +35,7 @@ pub struct Setup {
     pub cluster: Cluster,
     /// The views for which members are allowed to campaign, in ascending order.
     pub views: Vec<View>,
-    /// Client writes go up to this index.
+    /// The highest log index at which clients write.
     pub indexes: u8,
     /// Maximum number of crashes in the whole cluster.
     pub crashes: u8,
@@ -67,9 +67,9 @@ impl fmt::Display for Setup {
 
 impl Setup {
     /// The set-ups that together cover every order in which `bounds.views` elections can happen. Symmetry reduction
-    /// ignores the names of members: the first member that campaigns is n0, the second is n1, and so on. No behaviour
-    /// is missed as long as the views have different rounds. Two views of the same round are ordered by member name, so
-    /// such cases get their own set-up.
+    /// ignores the names of members: the first member that campaigns is n0, the second is n1, and so on. This loses no
+    /// behaviour if the views have different rounds. But the names decide the order of two views of the same round, so
+    /// a search with two elections gets one more set-up for that case.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup =
@@ -138,7 +138,7 @@ impl Setup {
             (lease.is_some(), "leases rely on clocks, and a search has none"),
             (*restored, "a search begins with an empty log"),
             (*upgrades, "all members of a search run the same program"),
-            (*spares > 1 || *spares == 1 && *nodes < 3, "a search replaces one member of at least two"),
+            (*spares > 1 || *spares == 1 && *nodes < 3, "a search allows one spare, beside two or more members"),
         ];
         unsupported.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
     }

@@ -52,8 +52,8 @@ pub struct MemberSummary {
     pub restarts: u8,
     /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
-    /// The member became a candidate in a view outside the bounds, or has answered the last read without a violation. A
-    /// search without reads covers the steps after the last read.
+    /// The member became a candidate in a view outside the bounds, or has answered the last read without a violation.
+    /// The steps after the last read are left to a separate search that has no reads.
     pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
     pub is_writing: bool,
@@ -70,7 +70,7 @@ pub struct MemberSummary {
 }
 
 impl MemberSummary {
-    /// The campaign, write and sync that are possible at this member. These events depend on no other member.
+    /// The possible events at this member that depend on no other member: a campaign, a client's write, and a sync.
     pub fn local_events(&self) -> impl Iterator<Item = EventCode> {
         let (write, sync) =
             (self.accepts_write.then_some(EventCode::REQUEST), self.is_writing.then_some(EventCode::SYNC));
@@ -377,8 +377,8 @@ pub fn pool_hash(messages: &[u32]) -> u64 {
 }
 
 impl Message {
-    /// The message as the search schedules it; `None` if the search never schedules it, because it is delivered at once
-    /// or dropped.
+    /// Converts a sent message to the form that the search schedules. Returns `None` for a message that is delivered at
+    /// once or dropped.
     pub fn explored(sender: &ExploredMember, (to, mut message): Sent) -> Option<Self> {
         let is_explored = match &mut message {
             PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatAck { .. } if sender.has_readers => true,

@@ -14,8 +14,8 @@
 //! write n0
 //! read n1
 //! ```
-//! `deliver` identifies a message in the same way as `set drop` in a scenario. With `late`, the receiver's process is
-//! paused before the message arrives.
+//! `stand` makes a member campaign for a view. `deliver` identifies a message in the same way as `set drop` in a
+//! scenario. With `late`, the receiver's process is paused before the message arrives.
 
 use crate::scenario::{Delivery, Endpoint, Override, Scenario, event::Subject, parse};
 use iosdb_core::{Index, NodeId, View};
@@ -54,7 +54,7 @@ pub struct Trail {
     pub scenario: Scenario,
     /// The number of crashes allowed. After the last one, disk operations complete immediately.
     pub crashes: u8,
-    /// The number of reads allowed. Without reads, answers to heartbeats are not sent.
+    /// The number of reads allowed. If it is 0, answers to heartbeats are not sent.
     pub reads: u8,
     pub steps: Vec<Step>,
 }

@@ -1,5 +1,5 @@
 //! Generates configuration changes. They come at any time, often close to each other or to an election. Some members
-//! crash just when they enter the next epoch, and some are the last to learn that their epoch has ended.
+//! crash just when they enter the next epoch, and some learn late that their epoch has ended.
 
 use super::{draw::Draw, extend_timeouts, rare::has_long_timeouts};
 use crate::{
@@ -93,7 +93,7 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk is a voter.
+/// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk has a vote.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     // A member whose disk is copied is exempt, because the copy cannot be restored onto a new disk.
@@ -115,7 +115,8 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Replies to the lost disk of `node` arrive a second time, while the requests of the new disk are dropped.
+/// Replies that `node` got with its old disk arrive a second time, after that disk was replaced. Meanwhile a one-way
+/// partition drops the new requests of `node`.
 fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     let timeout = cluster.options.election_timeout;
@@ -148,11 +149,13 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Makes a member learn late that its epoch has ended. In the first epoch every member is a phase 1 quorum, so a
+/// Makes a member learn late that its epoch has ended. In the first epoch each single member is a phase 1 quorum, so a
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
-/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this situation. If so, the
-/// caller should not plan a retried change, which could start epoch 1 before the change planned here does.
+/// learns the end of the epoch from a snapshot.
+///
+/// Returns whether the situation was planned; the cluster's settings may rule it out. If it was planned, the caller
+/// should not add a retried change, because that change could start epoch 1 too early.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)

@@ -151,8 +151,8 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
     }
 }
 
-/// Draws the properties of links. Delays stay well below the election timeout: a cluster that cannot elect a leader
-/// tests little.
+/// Draws the properties of links. Normal delays stay well below the election timeout, because a run without a leader
+/// would test little.
 pub(super) fn links(draw: &mut Draw, timeout: Span, has_faults: bool) -> Links {
     let delay_min = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Span(delay_min), Span(delay_min * draw.range(1, 4))), ..Links::default() };
@@ -178,8 +178,8 @@ pub(super) fn disk(draw: &mut Draw, timeout: Span, has_faults: bool) -> Disk {
     disk
 }
 
-/// Draws clock rate errors of at most 500 ppm: real quartz clocks are within 100 ppm, and the log time oracle requires
-/// a known bound.
+/// Draws clock rate errors of at most 500 ppm. The log time oracle needs a known bound, and this one is well above
+/// the 100 ppm of real quartz clocks.
 pub(super) fn clocks(draw: &mut Draw, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {

@@ -3,8 +3,8 @@
 //! Many rules of phase 1 only matter if members hold acceptances of three views at the same index, and a message of an
 //! old view arrives after that. Faults at random points hardly ever produce this, because each leader has to fail at
 //! the same index. So the beginning of the scenario is run several times. Each run shows where the next leader
-//! proposes. Then a plan line is added that isolates this leader at that proposal and delays its `Accept`s. The next
-//! run is identical up to that point.
+//! proposes. Then a plan line is added that isolates this leader at that proposal and delays its `Accept`s. Up to that
+//! proposal, the next run is identical to the previous one.
 
 use super::draw::Draw;
 use crate::{

@@ -53,7 +53,7 @@ pub(crate) enum Substream {
     Claims,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
-    /// Whether clients have users.
+    /// Whether clients authenticate as users.
     Users,
 }
 

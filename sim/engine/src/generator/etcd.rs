@@ -3,7 +3,8 @@
 use super::Draw;
 use crate::scenario::{Cluster, EtcdWorkload, Scenario};
 
-/// Half of all swarm scenarios get etcd clients. Each possible kind of call is enabled with probability 2/3.
+/// Half of all swarm scenarios get etcd clients. Each kind of call that the scenario permits is enabled with
+/// probability 2/3.
 pub(super) fn add_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if draw.coin() {
         return;

@@ -16,8 +16,8 @@ use crate::{
 };
 use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
-/// Enables a leader lease whose clock error bound just covers the drift of the scenario's clocks. That drift is often
-/// far worse than that of real hardware.
+/// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
+/// often far worse than that of real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let worst_ppm = if draw.coin() { draw.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
@@ -208,7 +208,7 @@ fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
     }
 }
 
-/// A power loss during a disk operation, because only then can writes be lost or torn.
+/// A power loss during a disk operation. Only at such a moment can writes be lost or torn.
 fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
     let trigger = Trigger {
         who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
@@ -227,7 +227,7 @@ fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
     }
 }
 
-/// A power loss while a snapshot replaces part of the log, which takes several disk operations.
+/// A power loss while a snapshot replaces part of the log. The replacement takes several disk operations.
 fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
     let trigger = Trigger {
@@ -286,7 +286,7 @@ pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
-/// member qualifies only if every phase 1 quorum and every phase 2 quorum have some other member in common.
+/// member's disk may lie only if each pair of a phase 1 quorum and a phase 2 quorum also shares another member.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -307,9 +307,9 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Copies a member's disk and restores the copy later. The restore happens either:
-/// - in the same incarnation, provided that other members hold everything that this member knows; or
-/// - at least two incarnations later, when the others have seen the newer incarnations. They then reject the member, so
-///   it must not be a stable member.
+/// - in the same incarnation. This is done only if other members hold everything that this member knows; or
+/// - at least two incarnations later. The others have then seen the newer incarnations, and reject the member. So this
+///   is done only to a non-stable member.
 pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (stable, configuration) =
         (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));

@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 
 /// Maximum number of runs in a campaign.
 const RUNS_MAX: usize = 96;
-/// No further run starts after this many events, because some clusters are large or busy.
+/// A campaign starts no further run after this many events in total. Runs of large or busy clusters have many events.
 const EVENTS_MAX: u64 = 400_000;
 /// Percentage of runs that start with new random faults instead of a kept plan.
 const FRESH_PLAN_PERCENT: u64 = 10;
-/// Number of runs kept as a base for mutations. Runs that reached more new states are preferred.
+/// Maximum number of runs kept for mutation. Runs that reached more new states are preferred.
 const CORPUS_MAX: usize = 8;
 /// Maximum number of lines in a plan. When a line is added to a full plan, the first line is removed.
 const LINES_MAX: usize = 8;

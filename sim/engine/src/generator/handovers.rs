@@ -89,8 +89,9 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Leaders are asked to hand over. Within milliseconds after a leader has done so, it is paused, or cut off from the
-/// other members together with a client that reads from it.
+/// Leaders are asked to hand over. Within milliseconds after a handover, the old leader is paused or cut off from the
+/// other members. If there are several clients, one stays on the old leader's side of the partition and can read from
+/// it.
 fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);

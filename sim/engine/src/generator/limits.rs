@@ -29,8 +29,8 @@ pub(super) fn set_boundary_values(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Relaxes limits that would block progress, given the other settings.
 fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
-    // With index exclusivity, every new leader proposes a whole window of no-ops. If a single member can elect a
-    // leader, the next leader may take over before those no-ops are chosen.
+    // With index exclusivity, every new leader proposes a whole window of no-ops. If the window is large and a single
+    // member is a phase 1 quorum, the next leader may take over before those no-ops are chosen.
     if cluster.index_exclusivity {
         cluster.window = cluster.window.min(64);
     }
@@ -51,9 +51,10 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 const ETCD_CALL_BYTES: u64 = 100;
 
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
-/// before the log is full, or the leader refuses all requests until the snapshot is done. A snapshot holds the keys and
-/// the history of changes, including the changes by lockers and by bank, random and etcd clients. So this function runs
-/// after the lengths of the history and of the run are final.
+/// before the log is full, or the leader refuses all requests until the snapshot is done.
+///
+/// A snapshot holds the keys and the history of changes. Lockers, bank clients, random clients and etcd clients add to
+/// that history too. So this function must run after the history limit and the length of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value_bytes = u64::from(workload.value);
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);

@@ -8,7 +8,7 @@ use crate::scenario::{
 use iosdb_core::{NodeId, Span, Time};
 
 /// Draws a partition. With probability 1/8 it lasts until the liveness phase, and only the stable members are
-/// reconnected then. Otherwise it recurs with probability 1/4.
+/// reconnected then. Any other partition is temporary, and with probability 1/4 it occurs several times.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let fault_duration = fault_duration(draw, duration);
     let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();

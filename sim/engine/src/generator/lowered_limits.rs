@@ -1,5 +1,6 @@
-//! A third of the seeds without overload lower some [limits](crate::coverage::lowered), so that a short run reaches
-//! those limits. Some of these runs also disable retries or snapshots, which would hide a mistake at a limit.
+//! Lowers some [limits](crate::coverage::lowered), so that a short run reaches them. Of the seeds without overload,
+//! a third get low limits. Some of these runs also disable retries or snapshots, because both can hide a bug that
+//! occurs at a limit.
 
 use super::{combinations::add, draw::Draw, rare};
 use crate::{
@@ -32,7 +33,8 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     if draw.one_in(3) {
         remove_snapshots(&mut scenario.cluster.options);
     }
-    // The checks of etcd calls expect no refusals at the limits of the core, and each gateway opens its own sessions.
+    // Limits at which the core refuses requests stay high if there are etcd clients. The checks of etcd calls expect no
+    // such refusals, and each gateway needs sessions of its own.
     let may_refuse = scenario.workload.etcd.clients == 0;
     let has_short_replies = (may_refuse || scenario.workload.etcd.calls > 0) && draw.coin();
     if has_short_replies {
@@ -75,8 +77,8 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
 /// Some limits are reached only if another limit is low too.
 fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, gateway_limits, .. }: &mut Cluster) {
     if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
-        // Unless these two limits are low too, promises omit hardly any batch, and a candidate fetches the omitted
-        // batches before it needs them.
+        // Lower two more limits. With a high `promise_bytes`, promises would omit hardly any batch. With a high
+        // `fetch_bytes`, a candidate would fetch all omitted batches before it needs them.
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
@@ -168,8 +170,8 @@ fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
     add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }
 
-/// Makes clients neither retry nor ask for the progress of their watches. If a member forgets a read or a watch at a
-/// limit, no later request hides the mistake.
+/// Stops clients from retrying, and from asking for the progress of their watches. Such requests would hide a bug in
+/// which a member forgets a read or a watch when it reaches a limit.
 fn remove_retries(draw: &mut Draw, scenario: &mut Scenario) {
     rare::long_timeouts(draw, scenario);
     scenario.workload.watches = scenario.workload.watches.max(2);
@@ -182,8 +184,8 @@ fn remove_snapshots(options: &mut Options) {
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Makes sure that only random requests or random etcd calls reach the limits of the store, because they tolerate
-/// shortened replies and refusals. All other operations write one short value.
+/// Changes the workload so that only random requests or random etcd calls reach the limits of the store. Only those
+/// tolerate shortened replies and refusals. Every other operation writes one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 {

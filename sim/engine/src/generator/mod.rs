@@ -100,7 +100,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             // A run with a `load` fault gets no calm stretch: after the load, the time bounds of the progress oracles
             // depend on the backlog, not on election timeouts.
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
-            // Also skip runs with users, where a denied write would be mistaken for the end of a failover.
+            // A run with users gets none either, because a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
             scenario
         }
@@ -186,9 +186,10 @@ pub(crate) struct FaultKinds {
     pub slow: bool,
     pub clients: bool,
     pub clogs: bool,
-    /// Not combined with a lease: a lease assumes no clock jumps, and attacks on it need timely messages.
+    /// This kind and the next two are never combined with a leader lease. A lease assumes that clocks do not jump, and
+    /// the attacks on a lease need messages that arrive on time.
     pub clock_jumps: bool,
-    /// Messages are delayed by priorities, or on one slow link.
+    /// Messages are delayed according to their priorities, or one link is slow.
     pub order: bool,
     /// Links have short queues.
     pub queues: bool,
@@ -253,7 +254,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         targeted_faults(&mut substream, seed, &mut scenario);
     }
     if scenario.order != Order::Independent {
-        // The `order` directive delays messages for the whole run, so heartbeats alone would fill a shorter queue.
+        // The `order` directive delays messages for the whole run, so heartbeats alone would fill a tiny queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
     skip_restore_if_faults_target_indexes(&mut scenario);
@@ -261,8 +262,8 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     scenario
 }
 
-/// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So a plan
-/// with such faults disables the restore.
+/// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So if the
+/// plan has such faults, the cluster does not start from a backup.
 fn skip_restore_if_faults_target_indexes(scenario: &mut Scenario) {
     let targets_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
     scenario.cluster.restored &= !scenario.plan.iter().any(targets_index);
@@ -409,7 +410,7 @@ fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
     cluster.client_retry = cluster.client_retry.max(Span(attempt_ns * 2));
     cluster.client_deadline =
         cluster.client_deadline.max(cluster.client_retry).max(Span(attempt_ns * (1 + replication_rounds)));
-    // If the leader is not a stable member, its links can stay slow permanently.
+    // Sessions must outlast slow links: if the leader is not a stable member, its links can stay slow permanently.
     let ttl_min = if has_slow_links { Span::secs(2) } else { Span::ZERO };
     cluster.session_ttl = cluster.session_ttl.max(Span(attempt_ns * (1 + replication_rounds) * 2)).max(ttl_min);
 }

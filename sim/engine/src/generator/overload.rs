@@ -41,7 +41,7 @@ impl Scale {
         round_to_two_digits(self.capacity_bytes * 1_000_000_000 / self.timeout.0)
     }
 
-    /// A load that keeps the bottleneck busy for `timeouts` election timeouts.
+    /// A load that keeps the bottleneck busy for `timeouts` election timeouts. Its writes start over the span `over`.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity_bytes * timeouts / self.value_bytes) as u32;
         Load { writes: Writes { writes, value: self.value_bytes as u32, over } }.into()
@@ -52,8 +52,8 @@ fn line_at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
-/// A cluster that is limited by its resources. In three of four seeds the overload oracles check it. The other seeds
-/// add the usual faults.
+/// A scenario whose load exceeds the cluster's resources. Three of four seeds are checked by the overload oracles. The
+/// other seeds add the usual faults instead.
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
@@ -204,7 +204,7 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { duration });
     scenario.plan.push(line_at(begin, scale.load(timeouts, over)));
-    // The burst enlarges the state, and a snapshot of that state must still fit in few blocks.
+    // The burst enlarges the state, and a snapshot of that state must still fit in a small number of blocks.
     let options = &mut scenario.cluster.options;
     options.snapshot_block = options.snapshot_block.max((scale.capacity_bytes * timeouts / 32) as u32);
     options.length_bytes = options.length_bytes.max(scale.value_bytes * 4);

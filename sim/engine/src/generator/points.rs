@@ -3,8 +3,8 @@
 //! Most bugs need only a few faults, each at the right point. This is the idea of PCT (Burckhardt et al. 2010), where
 //! each fault hits the right one of n points with probability 1/n. Faults at random times mostly hit the long waits
 //! between the steps of the protocol, not the steps themselves. Therefore the scenario runs once without a plan. Each
-//! protocol event in that dry run is a point, and a few points are drawn with equal probability. The final run is
-//! identical to the dry run up to the first drawn point.
+//! protocol event in that dry run is a point, and a few points are drawn. All points are equally likely. The final run
+//! is identical to the dry run up to the earliest drawn point.
 
 use super::draw::Draw;
 use crate::{

@@ -8,8 +8,8 @@ use crate::scenario::Scenario;
 /// gets no random clients, because the checks of etcd calls assume that no other client writes the keys of those calls.
 pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.etcd.clients > 0 {
-        // No alarms and no quota with bank clients, which expect no refusals. None without random etcd calls either:
-        // only those calls raise alarms and delete keys.
+        // Alarms and a quota have two conditions here. There must be no bank clients, because they expect no refusals.
+        // And there must be random etcd calls, because only those calls raise alarms and delete keys.
         if workload.bank_clients > 0 || workload.etcd.calls == 0 {
             return;
         }

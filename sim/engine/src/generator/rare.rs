@@ -2,8 +2,8 @@
 //! answer, a reply that reaches a later incarnation of its receiver, a member that hears of new leaders long after all
 //! others, a candidate that comes back late or never, and clients that never time out.
 //!
-//! These faults are drawn from a separate sequence and added to the seed's other faults, so that all other seeds stay
-//! unchanged.
+//! These faults are drawn from a separate random sequence and added to the seed's other faults. So a seed that gets
+//! none of them keeps its scenario.
 
 use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
@@ -43,7 +43,7 @@ fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay
 }
 
 /// Several times, a member loses its newest records, including their id slots, and restarts immediately. Before it has
-/// repaired the records, other members need its answer for a read, or its promise because the leader has failed too.
+/// repaired the records, other members need its answer for a read. If the leader fails too, they need its promise.
 fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -121,7 +121,7 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Enables participant reads, which any member serves to its clients, and makes them a large part of the workload.
+/// Enables participant reads (reads that any member can serve), and makes them a large part of the workload.
 fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.cluster.options.participant_read = true;
     scenario.workload.participant = Percent(*draw.pick(&[50, 100]));
@@ -129,8 +129,8 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
-/// leader, and learns the next leader's decisions from its peers. If the lagging member is stable, it blocks every
-/// leader, so liveness is not checked in that case.
+/// leader, and learns the next leader's decisions from its peers. If the lagging member is one of the stable members,
+/// it blocks every leader, so liveness is not checked in that case.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;

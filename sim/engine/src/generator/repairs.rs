@@ -2,7 +2,7 @@
 //!
 //! A single damaged member hardly tests the repair: the others keep intact copies of everything, so nobody ever asks
 //! for the repaired copies. Here the next member is damaged as soon as the fault budget allows: when the previous
-//! member reports a complete log. Meanwhile another member is cut off and never gets the batches.
+//! member reports a complete log. Meanwhile one undamaged member is cut off, so it has no copy of the new batches.
 
 use super::draw::Draw;
 use crate::scenario::{

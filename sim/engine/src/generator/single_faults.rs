@@ -37,8 +37,8 @@ fn crashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// A crash, a stop, or a leadership transfer. With probability 1/8 a single node that goes down stays down until the
-/// liveness phase, or permanently if it is not a stable member.
+/// A crash, a stop, or a leadership transfer. If only one node goes down, then with probability 1/8 no restart is
+/// scheduled. A stable member then stays down until the liveness phase, and any other member stays down permanently.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(8) { None } else { Some(duration) };
@@ -153,8 +153,8 @@ fn inspections(random: &mut RandomFaults<'_>) {
     random.add_several(is_enabled, 3, |draw, cluster, _| Inspect { node: draw.fault_target(cluster.nodes) }.into());
 }
 
-/// Makes a member report wrong state hashes. The fault lasts until the member heals, because members compare their
-/// states only at every 64th index.
+/// Makes a member report wrong state hashes. Members compare their states only at every 64th index, so a short fault
+/// could go unnoticed. The fault therefore lasts until the member heals.
 fn wrong_hashes(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(6) {
         let at = Time(random.draw.uniform_nanos(0, random.scenario.run.0 / 2));
@@ -163,7 +163,7 @@ fn wrong_hashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// Moves the cluster to a round just below a power of two, so that the next views cross that boundary.
+/// Moves the cluster to a round just below a power of two, so that the rounds of the next views cross it.
 fn high_views(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(8) {
         let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);

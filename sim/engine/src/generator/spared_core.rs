@@ -1,5 +1,5 @@
-//! Faults that spare the stable members, so that the oracles can check that those members keep serving clients during
-//! the faults.
+//! Faults that spare the *stable* members, a set that contains a quorum of each phase. The oracles can then check that
+//! those members keep serving clients during the faults.
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
 //! protocol. Here the faults spare the stable members from the second quarter of the run on. Lasting effects of the
@@ -37,7 +37,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         |action: &Action| matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node));
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
-        // `Miscount` lasts until the member heals, so it is removed even if it begins early.
+        // `Heal` does not end a `Miscount`, so even an early one is removed unless its target is a non-stable member.
         targets_non_stable(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut add_line = |at: u64, action: Action| {

@@ -21,8 +21,8 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     let sessions = &mut cluster.options.limits.sessions;
     if *sessions < Limits::DEFAULT.sessions {
         // Clients keep their sessions alive, so a lowered limit must have room for all of them. A user gets another
-        // session only while that user has fewer sessions than remain free. All clients may have the same user, so the
-        // limit is nearly doubled.
+        // session only while the free session slots outnumber that user's sessions. All clients may share one user, so
+        // the limit is nearly doubled.
         *sessions = 2 * *sessions - 1;
     }
     cluster.restored |= draw.one_in(4);

@@ -1,7 +1,7 @@
 //! The flow control of watches: a member sends events only while the watch has credit left.
 //!
-//! The ghost keeps an upper bound of each credit. The bound includes every grant that a member receives, even a
-//! refused one, and subtracts only the events that leave the member.
+//! The ghost keeps an upper bound of each credit. The ghost adds every grant of credit that a member receives, even if
+//! the member refuses it. The ghost subtracts only the events that the member sends.
 
 use super::Finding;
 use crate::oracle::Oracle;

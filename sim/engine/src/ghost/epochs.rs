@@ -7,7 +7,7 @@ use crate::oracle::Oracle;
 use iosdb_core::{Batch, Change, Configuration, ConfigurationDraft, Digest, DiskNonce, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
-/// Every epoch that has begun, or is certain to begin.
+/// Epoch 0, and every later epoch whose change is chosen, even if no member has entered it yet.
 #[derive(Clone, Debug)]
 pub struct Epochs {
     /// One range per epoch, starting at epoch 0.
@@ -58,7 +58,7 @@ impl Epochs {
         self.requested.contains_key(&digest)
     }
 
-    /// The epoch that this batch asks for, if it is a change.
+    /// If this batch is a change: the epoch that the change would begin.
     pub fn begun_by(&self, digest: Digest) -> Option<Epoch> {
         self.requested.get(&digest).map(|(change, _)| change.epoch)
     }

@@ -1,8 +1,8 @@
 //! The true log: everything proposed, accepted and chosen at every index, computed from messages and durable disk
 //! contents.
 //!
-//! A batch is *chosen* at an index once the members with a durable acceptance of it, all in one view, contain a phase 2
-//! quorum. This is a fact about the past, so later damage to a disk does not undo it. The nodes' own beliefs play no
+//! A batch is *chosen* at an index once all members of some phase 2 quorum have durably accepted it in the same
+//! view. This is a fact about the past, so later damage to a disk does not undo it. The nodes' own beliefs play no
 //! part here.
 
 use super::{Finding, epochs::Epochs};
@@ -44,7 +44,7 @@ struct Proposal {
     digest: Digest,
     /// Members that accepted it durably.
     accepted: NodeSet,
-    /// Acceptors that have since lost the acceptance undetectably.
+    /// Members that accepted it, but have since lost the acceptance in a way that they cannot detect.
     forgotten: NodeSet,
 }
 
@@ -218,8 +218,8 @@ impl Log {
         Ok(true)
     }
 
-    /// Records that `node` has lost all acceptances except those that it held in the earlier log `before`. Chosen
-    /// batches stay chosen.
+    /// Records that `node` has lost its recent acceptances. It keeps only those that it held in `before`, an earlier
+    /// copy of this log. Chosen batches stay chosen.
     pub fn forget(&mut self, node: NodeId, before: &Log) {
         for (slot, index) in self.slots.iter_mut().zip(self.base.0 + 1..) {
             let index = Index(index);
@@ -289,8 +289,8 @@ impl Log {
         Ok(())
     }
 
-    /// The proposal of `view` at `index`, which is recorded if it is new. Fails if `digest` conflicts with that view's
-    /// earlier proposal, or if the proposal is new and another batch is chosen in a lower view.
+    /// Returns the proposal of `view` at `index`, and records it first if it is new. A known proposal fails if its
+    /// batch differs from `digest`. A new proposal fails if another batch is chosen in a lower view.
     fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, Finding> {
         let slot = self.slot_mut(index)?;
         if let Some(at) = slot.proposals.iter().position(|p| p.view == view) {

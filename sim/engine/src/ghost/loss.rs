@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 /// The members that have lost data.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// Members with an incomplete log, and the last index each had accepted durably when it started.
+    /// The members with an incomplete log. The value is the last index that the member durably accepted before its
+    /// latest start.
     incomplete: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     stateless: BTreeMap<NodeId, Index>,
@@ -26,7 +27,7 @@ impl Losses {
 }
 
 impl Ghost {
-    /// Records the start of a member. `loss` is true if the member reports a loss of unidentifiable records.
+    /// Records the start of a member. `loss` is true if it reports that it has lost records and cannot tell which.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);

@@ -62,9 +62,9 @@ pub struct Volatile {
     pub start_count: u64,
     /// The promise held in memory.
     pub promised: Option<View>,
-    /// The promises of this incarnation with the event at which each was made, starting with the one found on disk. A
-    /// promise is sent only after its sync, which can be long after the next promise was made. A promise need not
-    /// report records that became durable after it was made.
+    /// The promises of this incarnation with the event at which each was made, starting with the one found on disk.
+    /// Older promises are kept, because a promise is sent only after its sync, and by then the member may have made
+    /// newer ones. The event matters, because a promise need not report records that became durable after that event.
     promises: Vec<(View, u64)>,
     /// The index up to which everything was executed.
     pub applied: Index,
@@ -102,12 +102,12 @@ pub struct PendingRead {
     pub executed: Index,
     /// The epoch of the member that received the read.
     pub epoch: Epoch,
-    /// The highest index that this member had accepted; zero if its log was incomplete.
+    /// The highest index that the receiving member had accepted; zero if its log was incomplete.
     pub accepted: Index,
 }
 
 impl Volatile {
-    /// The event at which the member promised `view`, or first promised a higher view.
+    /// The first event at which the member promised `view` or a higher view.
     pub fn promised_at(&self, view: View) -> u64 {
         let later = self.promises.iter().find(|(promised, _)| *promised >= view).or(self.promises.last());
         later.map_or(0, |(_, event)| *event)
@@ -185,7 +185,7 @@ impl MemberModel {
         (self.base, self.snapshot) = (base, base);
     }
 
-    /// The state after an empty disk replaces this one. Messages that the old disk has sent still count.
+    /// The state after an empty disk replaces this one. Messages sent with the old disk still count.
     pub fn with_new_disk(&self) -> Self {
         let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
         let (high_water_sent, heartbeat_acks) = (high_water_sent.clone(), heartbeat_acks.clone());
@@ -346,7 +346,7 @@ impl MemberModel {
 /// The durable records at one index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DurableEntry {
-    /// The highest-view acceptance that the node must report.
+    /// The acceptance with the highest view. The node must report it.
     pub accepted: Option<(View, Digest)>,
     /// The batch recorded as committed.
     pub committed: Option<Digest>,
@@ -370,7 +370,7 @@ impl DurableEntry {
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
             // or as a record of which only the id is readable. The code below checks that the reported view is not
-            // lower than that of the durable acceptance. This function used to reject a report with only the id; see
+            // lower than that of the durable acceptance. A report with only the id occurs in
             // `scenarios/commit-lost-after-its-batch-rotted.ios`.
             let is_reported = has_same_batch || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_reported) {

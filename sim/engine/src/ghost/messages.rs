@@ -25,11 +25,11 @@ pub(super) struct ReportScope {
     pub(super) from: Index,
     /// The first index that is not covered.
     pub(super) to: Index,
-    /// Only acceptances in views below this one must be reported.
+    /// The report may omit acceptances in this view and in higher views.
     pub(super) below_view: View,
-    /// Only commit records that were durable at this event number must be reported.
+    /// The report may omit commit records that became durable after this event number.
     pub(super) until_event: u64,
-    /// If true, entries that are missing or not marked as certain count as unknown.
+    /// Whether the node's log is incomplete. If so, entries that are missing or not marked as certain count as unknown.
     pub(super) loss: bool,
 }
 
@@ -218,10 +218,10 @@ impl Ghost {
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        self.check_snapshot_durable(node, "promises", promise.compacted_below)?;
+        self.check_snapshot_durable(node, "promises", promise.compacted_through)?;
         // Entries up to the commit index need not be reported one by one. Acceptances in the promised view or above
         // need not be reported at all, because they were made after the promise.
-        let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
+        let from = promise.from.max(promise.commit_index.max(promise.compacted_through).next());
         let until_event = self.member(node).volatile.promised_at(promise.view);
         let scope = ReportScope { from, to: promise.to, below_view: promise.view, until_event, loss: promise.loss };
         self.check_reported_entries(node, scope, reported, "promises")?;
@@ -423,8 +423,8 @@ impl Ghost {
         let mut reported = NodeSet::EMPTY;
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
             let epoch_range = self.log.epochs().range_of(epoch)?;
-            // A reader that holds the last entry of an epoch waits for the end of that epoch. The next epoch may be
-            // active by then, so a quorum of the old epoch proves nothing.
+            // If the reader had accepted the last entry of an epoch, the read waits until that epoch has ended. The
+            // next epoch may be active by then, so a quorum of the old epoch proves nothing.
             if epoch_range.last.is_some_and(|last| read.accepted >= last) {
                 continue;
             }
@@ -496,7 +496,8 @@ impl Ghost {
         let Some(view) = self.member(node).volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
         };
-        // The leader's recovered range may hold writes that another leader has answered before the read arrived.
+        // The read index must cover the entries that the leader recovered. They may hold writes that another leader
+        // answered before the read arrived.
         let opened_at = self.member(node).volatile.window_opened_at;
         if index < opened_at {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index}; {view} began at {opened_at}")));

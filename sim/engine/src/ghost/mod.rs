@@ -87,8 +87,8 @@ pub struct Ghost {
     total_clock_jump: Span,
     log: Log,
     members: Vec<MemberModel>,
-    /// The saved states to which members' disks might roll back. A disk can roll back if it lies about syncs or has
-    /// been copied.
+    /// The saved states to which members' disks might roll back. A disk rolls back if it loses writes that it reported
+    /// as synced, or is replaced by an old copy.
     rollback_points: Vec<(MemberModel, Log)>,
     /// Members that run on an old copy of their disk and are therefore rejected by their peers. The ghost ignores their
     /// state and messages.
@@ -105,7 +105,7 @@ pub struct Ghost {
     stamps: Stamps,
     losses: Losses,
     credits: Credits,
-    /// The forwarded changes that a leader has answered, each identified by the follower and its nonce.
+    /// The forwarded changes that a leader has answered, each identified by the follower and the request's nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
     event_count: u64,
@@ -169,8 +169,8 @@ impl Ghost {
         }
     }
 
-    /// Records that a member has executed the entry at `index` that starts a restored cluster. `first` is the number
-    /// that stands for this index in session ids.
+    /// Records that a member has executed the entry at `index` that starts a restored cluster. A session that is
+    /// registered at this index has `first` as the `index` field of its id.
     pub fn record_restored_start(&mut self, index: Index, first: u64) {
         self.stamps.restored_start.get_or_insert((index, first));
     }

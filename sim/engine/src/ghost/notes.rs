@@ -106,8 +106,8 @@ impl Ghost {
     }
 
     /// A member must not accept an earlier incarnation of a disk after a later one, because the earlier one may be an
-    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so a peer whose disk joined
-    /// after the bootstrap is exempt.
+    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so the check skips a peer
+    /// whose disk joined after the bootstrap.
     fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);

@@ -16,7 +16,7 @@ pub struct Quorums {
 enum Rule {
     /// At least this many members.
     AtLeast(usize),
-    /// At least a minimum total weight. The fields are the members' weights, indexed by id, and that minimum.
+    /// The members' total weight reaches a threshold. The fields are the weights, indexed by id, and the threshold.
     Weight(Vec<u64>, u64),
     /// All members of at least one column of the grid.
     Column { rows: u8, columns: u8 },

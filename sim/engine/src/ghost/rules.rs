@@ -72,8 +72,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a removed disk does not regain its vote in `epoch`, because the member with that disk might have
-    /// stopped permanently.
+    /// Checks that a removed disk does not regain its vote in `epoch`. The member with that disk might have stopped
+    /// permanently, so no later epoch may count on it.
     fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), Finding> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -145,9 +145,9 @@ impl Ghost {
     }
 
     /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that executing this
-    /// prefix produces on every member. All snapshots of an index must have the same bytes, because the state hash does
-    /// not cover a pending configuration, and because one member may finish a snapshot transfer that another member
-    /// began.
+    /// prefix produces on every member. All snapshots of an index must also have the same bytes. Equal state hashes are
+    /// not enough: the hash does not cover a pending configuration, and one member may finish a snapshot transfer that
+    /// another member began.
     pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
@@ -298,7 +298,7 @@ impl Ghost {
         let event_number = self.event_count;
         self.members[usize::from(node.0)].volatile.lease_used_at = Some(event_number);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
-        // If this epoch is over, the read waits for the epoch's last index, and is then confirmed again.
+        // In that case, the read waits for the epoch's last index, and is then confirmed again.
         let has_promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()

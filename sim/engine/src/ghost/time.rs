@@ -1,9 +1,9 @@
 //! Checks of log time: the timestamps (*stamps*) that leaders assign to batches, how fast they advance, and when
 //! sessions expire.
 //!
-//! A new leader must continue from the log time that results from executing all recovered entries. If it starts from
-//! another time, or adds a long pause to log time all at once, the replicas still agree. So comparing the replicas does
-//! not reveal such a bug.
+//! A new leader must continue from the log time that results from executing all recovered entries. A faulty leader
+//! might start from another time, or add a long pause to log time all at once. The replicas would still agree, so
+//! comparing them does not reveal such a bug.
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
@@ -28,8 +28,8 @@ pub(super) struct Stamps {
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
     expired: Vec<(NodeId, SessionId)>,
-    /// For a cluster restored from a backup: the log index of the entry that started it, and the `index` field in the
-    /// id of a session registered at that log index.
+    /// For a cluster restored from a backup: the log index of the entry that started it, and the `SessionId::index`
+    /// that corresponds to this log index. The two numbers may differ.
     pub(super) restored_start: Option<(Index, u64)>,
 }
 
@@ -177,8 +177,8 @@ impl Ghost {
                 return Err((
                     Oracle::LogTime,
                     format!(
-                        "{session} expires on {node} after {idle} without a request since {last_active_index}, \
-                         {real} of real time, with {clocks}; its lifetime is {ttl}"
+                        "{session} expires on {node} after {idle} of log time ({real} of real time) without a request \
+                         since {last_active_index}, with {clocks}; its lifetime is {ttl}"
                     ),
                 ));
             }

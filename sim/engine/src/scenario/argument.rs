@@ -38,8 +38,8 @@ pub(crate) trait Argument {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     Node(NodeId),
-    /// The member that leads in the highest view when the line acts. If there is none, the line has no effect and does
-    /// not count as fired.
+    /// The leader with the highest view at the time when the plan line runs. If there is no leader, the line has no
+    /// effect and does not count as fired.
     Leader,
     /// The member whose event triggered the line.
     It,

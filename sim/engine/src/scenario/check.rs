@@ -17,7 +17,7 @@ pub enum Location {
     Override(usize),
 }
 
-/// The longest time that a scenario may contain, to bound the cost of a run.
+/// The upper limit of any duration in a scenario. It bounds the cost of a run.
 pub const TIME_MAX: Span = Span::secs(3600);
 /// The maximum number of operations in a generated workload.
 pub const OPERATIONS_MAX: u32 = 1_000_000;

@@ -5,7 +5,8 @@ use iosdb_core::{
     message::{ForwardOutcome, PeerMessage},
 };
 
-/// The kinds of messages, named like the variants of [`PeerMessage`]. Client messages form one kind for each direction.
+/// The kinds of messages, named like the variants of [`PeerMessage`].
+/// All messages from clients are `Request`, and all messages to clients are `Response`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MessageKind {
     Hello,
@@ -240,8 +241,8 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// The lowest `position` of a *step*, which here means a trace event. Lower positions belong to messages, outputs
-    /// and disk operations.
+    /// Here a *step* is a trace event. Steps have this `position` or a higher one. Lower positions belong to
+    /// messages, outputs and disk operations.
     pub const FIRST_STEP: u32 = 83;
 
     pub fn is_step(self) -> bool {

@@ -152,7 +152,7 @@ impl Value for ClaimKind {
     }
 }
 
-/// The fields that a directive sets by key.
+/// A struct whose fields a directive sets by key.
 pub trait Record: Default {
     const KEYS: &'static [&'static str];
     /// Sets one field; `None` if there is no such key.

@@ -19,10 +19,10 @@
 //!
 //! A plan is a list of [`Line`]s, each with a condition and an action. A condition is a point in time, a protocol
 //! event, or the end of a client's operation. A condition on a protocol event survives code changes much better than a
-//! fixed time. Small decisions (delays, losses, the effect of a crash on a disk) are keyed random choices, see
-//! [`crate::choice`]; an [`Override`] sets one such decision by hand.
+//! fixed time. Small decisions (delays, losses, the effect of a crash on a disk) are derived from the seed and from
+//! the subject of the decision; see [`crate::choice`]. An [`Override`] sets one such decision by hand.
 //!
-//! The format deliberately has no directive that the simulator does not implement.
+//! The format deliberately has only directives that the simulator implements.
 
 pub(crate) mod argument;
 pub mod check;
@@ -96,7 +96,7 @@ pub struct Scenario {
     pub run: Span,
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
-    /// Whether the liveness phase, if there is one, ends with measured failovers and a long time without faults.
+    /// Whether the liveness phase, if there is one, ends with timed failovers and a long period without faults.
     pub has_calm_stretch: bool,
     pub refinement: Refinement,
 }
@@ -143,7 +143,7 @@ pub struct Cluster {
     pub index_exclusivity: bool,
     /// Whether an `Accept` for an index implies that the index one window lower is committed.
     pub implicit_commit: bool,
-    /// Set if leaders may answer reads under a lease; includes the assumed clock error.
+    /// `Some` if leaders may answer reads under a lease. The value includes the assumed clock error.
     pub lease: Option<Lease>,
     /// The idle time, in log time, after which a session expires.
     pub session_ttl: Span,
@@ -164,12 +164,12 @@ pub struct Cluster {
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
-    /// that knows only some members is given stable ones (see [`Liveness::Core`]), because any other member can stay
+    /// that knows only some members is given stable members (see [`Liveness::Core`]), because any other member can stay
     /// down permanently.
     pub known_members: u8,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
-    /// The deadline of an operation. After it, the client ends the operation as not done or unknown.
+    /// The deadline of an operation. After it, the client ends the operation with the outcome "not done" or "unknown".
     pub client_deadline: Span,
     /// The number of failed attempts after which a client suggests a view change; 0 disables suggestions.
     pub suggest_election_after: u32,
@@ -261,7 +261,7 @@ pub struct Links {
     pub reorder: u32,
     /// Probability that a message is delivered a second time after `late_by`.
     pub late: u32,
-    /// Minimum and maximum delay of late copies.
+    /// Minimum and maximum delay of the second delivery that `late` causes.
     pub late_by: (Span, Span),
     /// Probability that a message is corrupted in transit, so that the receiver closes the connection.
     pub damage: u32,

@@ -158,7 +158,7 @@ pub struct Workload {
     pub deletes: Percent,
     /// The share of compare-and-set among writes.
     pub cas: Percent,
-    /// The share of requests with several verbs among writes.
+    /// Among writes, the share of requests that have several verbs.
     pub multi: Percent,
     /// The minimum size of a value in bytes. Values are unique, so the history shows which write a read has seen.
     pub value: u32,
@@ -182,14 +182,14 @@ pub struct Workload {
     pub tokens: bool,
     /// The number of clients that transfer money between accounts.
     pub bank_clients: u8,
-    /// The number of clients that send random requests with every operation of the store.
+    /// The number of clients that send random requests, drawn from all operations of the store.
     pub random_clients: u8,
     /// Whether the random clients also undo changes and list locks.
     pub undo: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
-    /// Whether the first client turns authentication on, and changes the rights of the others. Requires either a
-    /// restored cluster, whose backup then includes users, or an upgrade to the level that supports users.
+    /// Whether the first client turns authentication on, and changes the rights of the others. Requires either an
+    /// upgrade to the level that supports users, or a restored cluster. In the latter case, the backup includes users.
     pub users: bool,
     pub etcd: EtcdWorkload,
 }
@@ -208,10 +208,10 @@ pub struct EtcdWorkload {
     pub lease_calls: u32,
     /// Whether some calls use JSON over HTTP/1.1 instead of gRPC.
     pub uses_json: bool,
-    /// Whether the first etcd client requests most changes of each `members` fault, through the service `Cluster`.
+    /// Whether most membership changes of a `members` fault are sent by the first etcd client, as `Cluster` calls.
     pub changes_members: bool,
-    /// If not zero, the value in bytes of four limits: a stream's flow control window, a stream's unread replies, a
-    /// watch's credit, and the size of a fragment.
+    /// If not zero, four limits are set to this many bytes: a stream's flow control window, a stream's unread replies,
+    /// a watch's credit, and the size of a fragment.
     pub buffer_bytes: u32,
 }
 

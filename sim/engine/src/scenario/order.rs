@@ -1,8 +1,8 @@
 //! The `order` directive: the relative order of messages on different links.
 //!
 //! With independent delays each of two racing messages wins about equally often, so runs in which one side loses many
-//! races in a row are rare. Random priorities with a few changes (PCT: Burckhardt et al. 2010, applied to messages) and
-//! a single slow link produce such runs, and many bugs appear only in them.
+//! races in a row are rare. But many bugs appear only in such runs. Two orders produce them: a single slow link, and
+//! random priorities that change a few times in a run (PCT: Burckhardt et al. 2010, applied to messages).
 
 use super::{
     parse::{Words, node, span, unknown_word},

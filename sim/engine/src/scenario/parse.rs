@@ -29,7 +29,7 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// All directives: the first words of lines.
+/// All directives. A directive is the first word of a line.
 const DIRECTIVES: [&str; 20] = [
     "ios-scenario",
     "expect",

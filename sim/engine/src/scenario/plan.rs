@@ -18,7 +18,7 @@ pub enum Condition {
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
-    /// `after cX.N`: the N-th operation of a client has ended: it was answered or refused, or the client gave up.
+    /// `after cX.N`: the N-th operation of client X has ended. It was answered or refused, or the client gave up.
     /// Operations are counted from 1, in the order in which they start.
     After {
         client: u8,
@@ -110,7 +110,7 @@ pub enum Delivery {
     /// The message takes exactly this long, even if that breaks the FIFO order of its link.
     Delay(Span),
     Drop,
-    /// The message arrives as usual, and a second time this long after it was sent.
+    /// The message arrives as usual. A copy arrives too, and takes this long.
     Duplicate(Span),
 }
 

@@ -8,7 +8,7 @@ use crate::scenario::Scenario;
 use iosdb_core::Span;
 use std::ops::Range;
 
-/// The number of lines at the start of every scenario that are never removed.
+/// The number of header lines at the start of every scenario. They are never removed.
 const HEADER_LINES: usize = 2;
 
 /// The lines of a scenario.
@@ -73,8 +73,8 @@ impl Draft {
         self.lines.len()
     }
 
-    /// A copy without the words in the range `removed` of a line. If only the directive's name remains, the line is
-    /// removed.
+    /// A copy in which `line` lacks the words at the positions `removed`. If only the directive's name remains, the
+    /// whole line is removed.
     pub(super) fn without_words(&self, line: usize, removed: Range<usize>) -> Self {
         let mut words = self.words(line);
         words.drain(removed);
@@ -195,7 +195,7 @@ pub(super) fn rounder_values(word: &str) -> Vec<String> {
     found.into_iter().map(|value| prefix.clone() + &value).collect()
 }
 
-/// A time or a number rounded down to one significant digit, then to two.
+/// Up to two roundings of a time or a number: down to one significant digit, and down to two significant digits.
 fn round(text: &str) -> Vec<String> {
     if let Ok(span) = crate::scenario::parse::span(text) {
         return roundings(span.0).map(|nanos| Span(nanos).to_string()).collect();

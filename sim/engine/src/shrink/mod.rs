@@ -57,7 +57,7 @@ impl Runner for World {
 /// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// The smallest scenario found, set to expect the violation.
+    /// The smallest scenario found. Its `expect` field names the violated oracle.
     pub scenario: Scenario,
     pub violation: Violation,
     /// The size of the scenario before and after shrinking.
@@ -125,7 +125,7 @@ struct Shrinker<'r> {
 }
 
 impl Shrinker<'_> {
-    /// Runs a draft, and makes it `best` if it fails in the same way as the original. Returns whether it did.
+    /// Runs a draft, and makes it `best` if it fails in the same way as the original. Returns true in that case.
     fn attempt(&mut self, draft: &Draft) -> bool {
         let found = self.reproduce(draft);
         let still_fails = found.is_some();

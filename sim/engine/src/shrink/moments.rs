@@ -8,12 +8,13 @@ use iosdb_core::Span;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
-/// If a trigger without filters needs an `nth` above this value, it filters by index and peer, which is easier to read.
+/// The largest `nth` for a trigger without filters. If `nth` would be larger, the trigger gets filters for index and
+/// peer, because a small `nth` is easier to read.
 const NTH_MAX: u32 = 3;
 
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
-/// time; the latest event comes first. Empty if the line already waits for something else, starts a client operation,
-/// or corrupts a disk.
+/// time; the latest event comes first. The list is empty if the line has no fixed time, starts a client operation, or
+/// corrupts a disk.
 pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Rot(_)) {

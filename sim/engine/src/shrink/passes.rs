@@ -1,11 +1,11 @@
 //! The shrinking passes, the most effective first.
 //!
-//! 1. End the run at the failure, and remove lines that never acted.
+//! 1. End the run at the failure, and remove scenario lines that never took effect.
 //! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failing scenario found at
 //!    random is often smaller than the result of careful reduction.
 //! 3. Repeat until nothing improves: remove lines, members, clients and operations, and reset settings to their
 //!    defaults.
-//! 4. Round values, and replace times by the protocol events that happen just before them.
+//! 4. Make numbers rounder, and replace each fixed time by a protocol event that happens just before it.
 
 use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::rounder_values, moments};
 use crate::{
@@ -17,7 +17,7 @@ use iosdb_core::{QuorumSpec, Span};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS_MAX: u64 = 200;
-/// After this many tiny runs have failed, the smallest of them is used.
+/// The search stops once this many tiny runs have reproduced the failure. The smallest of them is used.
 const TINY_FAILURES_MAX: usize = 5;
 /// Maximum length of a tiny run.
 const TINY_RUN_LENGTH_MAX: Span = Span::secs(1);
@@ -76,7 +76,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Removes lines that never acted, because they explain nothing.
+    /// Removes scenario lines that never took effect, because they explain nothing.
     fn drop_unused_lines(&mut self) {
         let FailingDraft { scenario, outcome, .. } = &self.best;
         let unused = |fired: &[bool]| {
@@ -228,7 +228,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Replaces times by protocol events, because times lose their meaning when the code changes.
+    /// Replaces times by protocol events, because a fixed time may miss its moment after a change to the code.
     fn replace_times_with_events(&mut self) {
         for position in 0..self.best.scenario.plan.len() {
             if self.remaining_budget == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {

@@ -1,4 +1,4 @@
-//! Tests of shrinking, with a substitute for the world and with a real run.
+//! Tests of shrinking, with a fake world and with the real simulator.
 
 use super::*;
 use crate::{
@@ -133,7 +133,7 @@ fn a_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
 }
 
 #[test]
-fn time_is_replaced_by_preceding_event() {
+fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
     let scenario = read("at 300ms c0 put a b\nat 700ms crash n0 process\nat 800ms heal\nrun 1s");
     let mut world = World::default();
     let moments = Runner::moments(&mut world, &scenario);

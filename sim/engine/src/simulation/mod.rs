@@ -45,7 +45,7 @@ pub struct Exploration {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Counterexample {
     pub oracle: Oracle,
-    /// The observation, and the fact that it contradicts.
+    /// What the oracle observed, and which known fact the observation contradicts.
     pub text: String,
     /// The shortest list of steps that leads to the violation.
     pub trail: Box<Trail>,
@@ -129,8 +129,8 @@ impl Simulation {
     /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
     /// messages, elections at any time, and a crash at any write. `docs/exploring.md` says what is left out.
     ///
-    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. The limit on the
-    /// number of states is `millions` times one million; a million states take about 60 MB.
+    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. `millions` limits the
+    /// number of states, in millions. A million states take about 60 MB.
     pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
         let mut cluster = explore::parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
         // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.

@@ -164,8 +164,8 @@ fn replies_are_checked_against_the_model_in_log_order() {
     assert!(check(&[first_write, second_write], &[1, 0]).unwrap_err().contains("the model says"));
     assert!(check(&[first_write, second_write], &[0]).unwrap_err().contains("never took effect"));
     assert!(check(&[first_write, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
-    // A read that is concurrent with the second write can see either state, but a later read must not see an older
-    // state.
+    // A read that is concurrent with the second write can see the state before or after that write. But no read may
+    // see an older state than an earlier read saw.
     let read = |number, began, ended, total| (number, b'?', began, ended, total);
     let slow_write = (2, 2, 4, 20, 3);
     assert_eq!(check(&[first_write, slow_write, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));

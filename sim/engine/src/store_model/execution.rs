@@ -33,10 +33,11 @@ pub(super) struct Execution<'a> {
     operation_count: u32,
     /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
-    /// Set by `AllowLarge`: the additional keys that the request may visit.
+    /// Set by `AllowLarge`: the number of additional keys that the request may visit.
     large_visits: Option<usize>,
     deletion_bytes: usize,
-    /// Whether this read request has already run a plain count. Later counts of a key interval visit their keys.
+    /// Whether this read request has already run a range that only counts keys. Only the first such range may count
+    /// the keys of an interval without visiting them.
     pub has_counted: bool,
     reply_bytes: usize,
     visited_keys: usize,
@@ -154,7 +155,7 @@ impl<'a> Execution<'a> {
         spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach(name))
     }
 
-    /// Fails if deletions with this many bytes of events exceed the limit.
+    /// Fails if `bytes`, the total size of some deletion events, exceeds the limit. `AllowLarge` lifts that limit.
     fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
         let is_too_large = self.large_visits.is_none() && bytes > self.model.limits.deletion_bytes;
         if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }

@@ -198,7 +198,7 @@ impl StoreModel {
         }
     }
 
-    /// Records that a limit is reached, and returns the error for a request that cannot return a partial result.
+    /// Records that a limit is reached. Returns the error to report if the request cannot give a partial result.
     fn reach(&self, limit: &'static str) -> ExecutionError {
         self.reached_limits.borrow_mut().insert(limit);
         ExecutionError::TooLarge
@@ -268,8 +268,8 @@ impl StoreModel {
         Execution::new(self, state).answer(request).0
     }
 
-    /// A second valid reply to a range that continues an earlier page at a compacted revision. The member may have
-    /// freed the history of that revision, and then answers as if the range had no continuation.
+    /// The alternative reply that is also valid if a range read continues an earlier page at a compacted revision. The
+    /// member may have freed the history of that revision, and then answers as if the range had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
         let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
         let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);

@@ -39,8 +39,8 @@ pub fn random_key(number: u64) -> &'static [u8] {
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
-    /// The last lease granted to this client. Requests use no other lease id that the store has assigned, because such
-    /// a lease may belong to another client.
+    /// The last lease granted to this client. Of the lease ids that the store has assigned, requests use only this one,
+    /// because the others may belong to other clients.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
     /// Whether all leases get the same time to live and are refreshed together, so that they expire in one batch.
@@ -60,7 +60,7 @@ impl RandomRequests<'_> {
     }
 
     /// A request whose rights depend on one operation, which may be at any depth and in either branch. In a longer
-    /// request, the denial of one operation would hide that the store fails to check the rights for another.
+    /// request, the denial of one operation could hide a missing check of the rights for another operation.
     pub fn single_operation(&mut self) -> Vec<u8> {
         let leases: Vec<LeaseId> = LEASES.into_iter().filter(|lease| self.state.leases.contains_key(lease)).collect();
         match self.random.below(6) {
@@ -87,7 +87,7 @@ impl RandomRequests<'_> {
             let time = self.state.stamp.time - Span::millis(self.random.below(age_max));
             return encode_list(&[Operation::RevisionAt { time }]);
         }
-        // There are about as many changes as revisions since the start of the cluster.
+        // The cursor counts changes. The cluster has made about one change per revision since its start.
         let cursor = 1 + self.random.below(2 * (self.state.revision.0 % RESTORE_GAP) + 1);
         encode_list(&[Operation::Changes(ChangeQuery {
             keys: self.keys(),
@@ -95,7 +95,7 @@ impl RandomRequests<'_> {
             last: if self.one_in(3) { self.revision() } else { Revision(u64::MAX) },
             newest_first: !self.one_in(3),
             cursor: self.one_in(3).then_some(cursor),
-            // A longer page would be large enough to change the load.
+            // A longer page would add noticeably to the load on the cluster.
             limit: self.limit().min(8),
             value_bytes: self.limit(),
             previous: self.one_in(2),
@@ -161,7 +161,7 @@ impl RandomRequests<'_> {
 
     fn range(&mut self) -> Range<'static> {
         let part = *self.random.pick(&[Part::Entries, Part::Entries, Part::Keys, Part::Count]);
-        // A read of all keys omits the values: those of other workloads may be large enough to change the load.
+        // A read of all keys omits the values: large values of other workloads would add noticeably to the load.
         let keys = if part != Part::Entries && self.one_in(3) { Keys::ALL } else { self.keys() };
         let mut range = Range { part, limit: self.limit(), ..Range::new(keys) };
         if self.one_in(2) {

@@ -47,7 +47,7 @@ impl Execution<'_> {
         }
         let is_plain_count = range == Range { at, continuation, part: Part::Count, ..Range::new(keys) };
         let is_first_count = is_plain_count && self.is_read() && !std::mem::replace(&mut self.has_counted, true);
-        // The store knows how many keys it has, so it counts them without a visit and reports no continuation key.
+        // The store knows its total number of keys. So a count of all keys visits none, and has no continuation key.
         if range == (Range { at, limit, continuation, part: Part::Count, ..Range::new(Keys::ALL) })
             && !self.has_changed_since(at)
         {
@@ -72,8 +72,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the first keys, up to the range's own limit. If a work limit of the store is reached first, a read
-    /// request gets a partial page, and a write request that contains the range fails.
+    /// Returns the first keys, up to the range's own limit. A work limit of the store may be reached first. In a read
+    /// request, the result is then a partial page. In a write request, the result is an error.
     fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
         let limits = self.model.limits;
         let (limit_name, keys_max) =
@@ -124,8 +124,9 @@ impl Execution<'_> {
         }
     }
 
-    /// A read of the current state sees the changes of its own request. A read at a given revision never does. If that
-    /// read continues an earlier page, it also sees the first `seen_changes` changes of the revision after `at`.
+    /// The entries that a read sees. A read of the current state (`at` is 0) sees the changes of its own request; a
+    /// read at a given revision does not. A read at a revision that continues an earlier page also sees the first
+    /// `seen_changes` changes of the revision after `at`.
     fn entries_at(&self, at: Revision, seen_changes: u64) -> Entries {
         if at == Revision(0) {
             return self.state.entries.clone();
@@ -138,8 +139,8 @@ impl Execution<'_> {
         entries
     }
 
-    /// The number of changes that a read at `at` does not see, if it sees the first `seen_changes` changes of the
-    /// revision after `at`.
+    /// The number of changes that are too new for a read at `at` to see. The first `seen_changes` changes of the
+    /// revision after `at` are not counted, because the read sees them.
     fn changes_since(&self, at: Revision, seen_changes: u64) -> usize {
         let count_until = |end: Revision| self.model.changes_in(at.next(), end.min(self.state.revision).next()).len();
         if at == Revision(0) {

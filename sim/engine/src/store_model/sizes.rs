@@ -1,4 +1,4 @@
-//! The meaning of a size query.
+//! How the reference model answers a size query.
 
 use super::execution::Execution;
 use iosdb_core::Revision;
@@ -69,7 +69,7 @@ impl Execution<'_> {
     }
 }
 
-/// The name of the row of a key, and whether that name is a prefix.
+/// The name of the row in which `key` is counted, and whether that name is a prefix.
 fn row_of<'k>(key: &'k [u8], SizeQuery { prefix, measure, .. }: SizeQuery<'_>) -> Option<(&'k [u8], bool)> {
     key.strip_prefix(prefix)?;
     let prefixes = (prefix.len()..=key.len()).map(|length| &key[..length]);

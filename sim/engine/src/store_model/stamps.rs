@@ -1,5 +1,5 @@
-//! The times and authors of changes, and the reads of the history. To find the authors in use, the model searches its
-//! whole state instead of counting references.
+//! The times and authors of changes, and the reads of the history. To find out which authors are still in use, the
+//! model searches its whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
 use iosdb_core::{Revision, UnixTime};
@@ -40,7 +40,8 @@ impl StoreModel {
         }
     }
 
-    /// The author as the store records it under its limit on the number of authors: in full, shortened, or as unknown.
+    /// The form in which the store records this author: in full, shortened, or as unknown. The form depends on how
+    /// close the store is to its limit on the number of authors.
     fn within_limit<'a>(&self, author: Author<'a>) -> Author<'a> {
         let is_client = |author: &Author<'_>| matches!(author, Author::Client { .. });
         let (state, detailed_max) = (&self.state, self.limits.authors * 3 / 4);
@@ -105,7 +106,8 @@ impl StoreModel {
         Ok(later.map_or(state.revision, |change| Revision(change.revision.0 - 1)))
     }
 
-    /// Changes are numbered from 1. A page goes forward from the cursor, or backward from the change before it.
+    /// One page of the history. Changes are numbered from 1, and a cursor is such a number. A forward page starts at
+    /// the cursor. A backward page (`newest_first`) starts at the change before the cursor.
     pub(super) fn change_page(&self, state: &State, query: ChangeQuery<'_>) -> Outcome {
         let ChangeQuery { keys, first, last, newest_first, cursor, limit, .. } = query;
         let all = (1_u64..).zip(self.changes_in(Revision(0), state.revision.next()));

@@ -1,5 +1,5 @@
-//! Models two reads. The plan of an undo is computed by comparing the full copies of two revisions. The list of leases
-//! and locks is computed by searching all keys.
+//! Models two read operations: planning an undo, and listing leases and locks. The plan is computed by comparing full
+//! copies of the store at two revisions. The list is computed by searching all keys.
 
 use super::{
     Entry,

@@ -171,7 +171,7 @@ impl Users {
 }
 
 impl State {
-    /// The owner id for the caller's leases and sessions, if the caller is currently a valid user.
+    /// The id under which the caller owns leases and sessions, if the caller is currently a valid user.
     pub fn user_id(&self, caller: CallerRef<'_>) -> Option<u64> {
         Some(self.users.identify(caller).ok()??.id)
     }
@@ -256,8 +256,8 @@ impl Rights<'_> {
         }
     }
 
-    /// Whether the permissions cover `keys`. A gap can begin only at the first key or at the end of a permission, so
-    /// only those points are checked.
+    /// Whether the permissions cover `keys`. An uncovered range can begin only at the start of `keys` or at the end of
+    /// a permission, so only those points are checked.
     fn cover(&self, keys: Keys<'_>, wanted: Allow) -> bool {
         if wanted == Allow::ReadWrite {
             return self.cover(keys, Allow::Read) && self.cover(keys, Allow::Write);

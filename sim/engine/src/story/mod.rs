@@ -1,8 +1,8 @@
 //! Explains a run in words: which faults mattered, what happened, and what went wrong.
 //!
-//! A line of the scenario mattered if the run no longer fails in the same way without it; each line is tested by
-//! running the scenario without it. The rest of the story leaves out events that every run has, such as heartbeats,
-//! syncs and single acceptances. It summarizes the time between two notable events; see [`narrator`].
+//! To find out whether a line of the scenario mattered, the scenario is run without that line. The line mattered if the
+//! run then no longer fails in the same way. The account of what happened leaves out routine events, such as
+//! heartbeats, syncs and single acceptances. It summarizes the time between two notable events; see [`narrator`].
 
 mod narrator;
 
@@ -20,7 +20,7 @@ pub struct Story {
     pub outcome: Outcome,
 }
 
-/// Runs a scenario and explains it. `name` identifies it in the text.
+/// Runs a scenario and explains the run. `name` is what the text calls the scenario.
 pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
     let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::on_event);
     let mut text = header(name, scenario);

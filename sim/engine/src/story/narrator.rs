@@ -25,7 +25,8 @@ const RECENT_EVENTS_MAX: usize = 4000;
 const LAST_EVENTS_MAX: usize = 16;
 /// The maximum length of a printed event, in characters.
 const EVENT_WIDTH: usize = 160;
-/// If at least this many of the relevant events mention the violation's log index, only those are printed.
+/// If at least this many events mention both the violation's log index and one of its members (if it names any), only
+/// those events are printed.
 const INDEX_EVENTS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
@@ -39,7 +40,7 @@ pub(super) struct Narrator {
     pending_calls: BTreeMap<(u8, u32), String>,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
-    /// Members that started for the first time since the last sentence. `first_start` is the earliest such start.
+    /// Members whose first start is not described yet. `first_start` is the time of the earliest such start.
     started_members: Vec<NodeId>,
     first_start: Time,
     /// The latest events as trace lines, kept in case a violation follows.

@@ -8,7 +8,7 @@ pub(crate) use model_check::{ClientOperation, Model};
 
 use crate::choice::{Chooser, Stream};
 
-/// A request of a client to your service. It has at least one byte.
+/// A client's request to your service. The request must have at least one byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// Executed through the log, by [`Service::apply`](iosdb_core::service::Service::apply).

@@ -118,8 +118,8 @@ impl<'a> UnmatchedReads<'a> {
         }
     }
 
-    /// Matches every remaining read that agrees with the state after `write_count` writes. Each read takes the earliest
-    /// possible state. That leaves the most choice to later reads, which must not see an older state.
+    /// Removes every unmatched read that agrees with the state after `write_count` writes. So each read is matched with
+    /// the earliest possible state. That leaves the most choice to later reads, which must not see an older state.
     fn match_state(&mut self, model: &dyn Model, write_count: usize) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state.
         let mut earliest_end = u64::MAX;

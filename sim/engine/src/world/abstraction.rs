@@ -5,8 +5,8 @@
 //! which view it last accepted a batch at the first unchosen index. Each view is reduced to its *rank*: the number of
 //! higher views among all current promises.
 //!
-//! Two moments have the same abstract state if members of the same standing take the same kind of step, and the other
-//! members have the same standings, in any order. So a deposed leader that still runs is a new state, and so is a batch
+//! An abstract state has three parts: the kind of step, the standing of the member that takes the step, and the
+//! standings of the other members, in any order. So a deposed leader that still runs is a new state, and so is a batch
 //! accepted in two views and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction
 //! is coarse on purpose: if nearly every state were new, novelty could not guide the search.
 
@@ -20,8 +20,8 @@ const RANK_MAX: u64 = 2;
 const NO_RANK: u64 = RANK_MAX + 1;
 
 impl World {
-    /// A hash of the state in which a member is about to take a step: an event that it reports about itself. `None` for
-    /// messages, outputs and disk operations, which are too frequent.
+    /// A hash of the abstract state just before a step. A step is an event that a member reports about itself. Returns
+    /// `None` for messages, outputs and disk operations, which are too frequent.
     pub(super) fn abstract_state(&self, event: &ProtocolEvent) -> Option<u64> {
         if !event.kind.is_step() {
             return None;

@@ -18,11 +18,11 @@
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
 //! also wait behind a bulk transfer, for a bounded time.
 //!
-//! There are four exceptions. A member that receives a snapshot executes nothing, so it may refuse requests. A leader
-//! with a full log refuses commands while it writes the snapshot that makes room, however long that takes. A leader
-//! that executes commands and has more commands queued may refuse any member's commands as overloaded, because its
-//! queue is not fair between members. If a cluster commits only one request at a time, client retries can overload it
-//! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
+//! There are four exceptions. A member executes nothing while it receives a snapshot, so it may refuse requests. A
+//! leader with a full log refuses commands while it writes the snapshot that makes room, however long that takes. A
+//! leader that executes commands and has more commands queued may refuse any member's commands as overloaded, because
+//! its queue is not fair between members. If a cluster commits only one request at a time, client retries can overload
+//! it indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
@@ -191,9 +191,9 @@ impl Availability {
         self.members[usize::from(id.0)].last_transfer_at = now;
     }
 
-    /// Restarts a member's streaks of refusals if a block of a snapshot arrives. A transfer takes a round trip for each
-    /// block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that the transfer
-    /// ends.
+    /// Forgets a member's streaks of refusals when it receives a block of a snapshot. A transfer takes a round trip for
+    /// each block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that the
+    /// transfer ends.
     #[inline]
     pub(super) fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
@@ -248,7 +248,7 @@ impl Availability {
 impl World {
     // ---- Disturbances.
 
-    /// Whether a message that is sent now is timely if it arrives at this time.
+    /// Whether a message that is sent now and arrives at `arrives_at` is timely.
     #[inline]
     pub(super) fn is_timely(&self, arrives_at: Time) -> bool {
         arrives_at <= self.now() + Span(self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR)
@@ -257,9 +257,9 @@ impl World {
     /// Marks a link as disturbed if a message is late or lost.
     ///
     /// A link's full queue may pass every heartbeat and drop every retransmitted proposal, because both come at fixed
-    /// intervals. The same holds for the answers to both. The leader then makes no progress. But a follower has no
-    /// reason to start an election if it lacks the proposal, or has learned from a delegate that the proposal is
-    /// chosen. So that follower counts as disturbed too.
+    /// intervals. The same holds for the answers to both. The leader then makes no progress. Yet the follower may have
+    /// no reason to start an election: it has never seen the proposal, or a delegate has told it that the proposal is
+    /// chosen. So if a full queue drops a proposal or its answer, the follower counts as disturbed too.
     #[inline]
     pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
         let now = self.queue.now();
@@ -382,8 +382,8 @@ impl World {
     /// in turn may time out.
     ///
     /// Requests may also queue. The bound assumes one request per batch, and adds half an election timeout for each
-    /// window of queued requests. The number of queued requests is the maximum of the queue's current length and its
-    /// lengths when the waiting requests arrived.
+    /// window of queued requests. For the length of the queue, the bound takes the current length or the longest that a
+    /// waiting request found on arrival, whichever is greater.
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
@@ -462,7 +462,7 @@ impl World {
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }
-        // Healthy members need not follow an unhealthy leader, so measure from when such a leader last led.
+        // Healthy members need not follow an unhealthy leader, so the bound starts when such a leader last led.
         let activity = |id: NodeId| &self.availability.members[usize::from(id.0)];
         let outsiders = self.processes.iter().map(|process| process.id).filter(|id| !healthy.contains(*id));
         let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);

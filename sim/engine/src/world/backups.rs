@@ -24,7 +24,7 @@ const RETRIES_MAX: u32 = 100;
 /// A backup in progress.
 #[derive(Debug, Default)]
 pub struct BackupCopy {
-    /// Numbers the backups of a run. It is part of the tag, so that late answers for an earlier backup are ignored.
+    /// The serial number of this backup. It is part of the tag, so that late answers for an earlier backup are ignored.
     number: u64,
     /// Everything up to this index was chosen when the backup began.
     required_index: Index,

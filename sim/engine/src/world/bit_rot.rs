@@ -129,9 +129,8 @@ impl World {
     /// are complete, its disk counts as clean again. The repairs are durable by then, because a group commit writes all
     /// waiting records and no other disk operation is pending.
     ///
-    /// A disk with unsynced writes of an earlier process stays damaged. The damage may have destroyed the durable
-    /// copies of the records in those writes. The repair then relies on unsynced records, which a power loss can
-    /// remove.
+    /// A disk still counts as damaged while it has unsynced writes of an earlier process. Those writes may hold the
+    /// only intact copies of some records. The repair would then rely on data that a power loss can remove.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
         let has_work_left = process.paused

@@ -49,8 +49,8 @@ impl World {
     }
 
     /// The time of day on the machine of a member. The clocks of different machines differ by as much as weeks, and
-    /// change with each restart. The time, in microseconds, becomes an offset in the revisions of a restored cluster.
-    /// It is always 1 more than a multiple of `RESTORE_GAP`, so that recorded histories can remove that offset.
+    /// change with each restart. A restored cluster offsets its revisions by this time in microseconds. That number is
+    /// always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove the offset from a history.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gap_count = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);

@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// Queues a bulk message. It is lost if there is no connection, or the outbox is full.
+    /// Queues a bulk message. It is lost if there is no connection or if the outbox is full.
     pub(super) fn send_bulk(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         let (bytes, buffer_bytes) = (message_bytes(&message) as usize, self.scenario.network.buffer);
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();

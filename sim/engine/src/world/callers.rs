@@ -24,8 +24,8 @@ fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     &CALLERS[(number % CALLERS.len() as u64) as usize]
 }
 
-/// Describes the first write whose caller is not one of its original senders. Callers are compared field by field,
-/// because a member marks its gateway's callers as relayed.
+/// Describes the first write in `batch` that carries a caller who never sent that write. Callers are compared field by
+/// field, to ignore the "relayed" mark that a member puts on its gateway's callers.
 fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
     let is_same = |one: CallerRef<'_>, other: CallerRef<'_>| {
         let parts = |it| (CallerRef::principal(it), it.address(), it.program());
@@ -52,8 +52,8 @@ impl World {
         };
     }
 
-    /// Checks the callers in the batches of a message. This suffices because the ghost checks by digest that members
-    /// execute the same bytes.
+    /// Checks the callers in the batches of a message. Executed batches need no separate check, because the ghost
+    /// checks by digest that members execute the same bytes.
     pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
         let callers_of = |key @ (session, sequence): WriteKey| match self.scenario.workload.users {
             true => self.model_check.writes.get(&key).map_or(&[][..], |write| &write.callers),

@@ -6,8 +6,8 @@
 //! 1. If the cluster can do without its leader, the leader's process crashes, and every client begins a write. When all
 //!    clients have their answers, the old leader restarts. Then the same happens with a power loss. Both failovers are
 //!    timed ([`crate::failover`]).
-//! 2. Clients work at a slow pace, until a quorum of each phase has been undisturbed for as long as an election may
-//!    take (`election_bound`).
+//! 2. Clients work at a slow pace, until a phase 1 quorum and a phase 2 quorum have been undisturbed for as long as an
+//!    election may take (`election_bound`).
 //! 3. All work must finish again, as at the end of the liveness phase.
 //!
 //! Recipes compete for their lock throughout. Members that are not stable remain faulty.
@@ -19,13 +19,13 @@ use crate::{
 };
 use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
 
-/// The most time that members get to catch up before a failover, in election timeouts. If they need longer, the
+/// How long members may take to catch up before a failover, in election timeouts. If they need longer, the
 /// failover is skipped.
 const CATCH_UP_TIMEOUTS_MAX: u64 = 8;
 /// The shortest time without faults, in election timeouts.
 const QUIET_TIMEOUTS_MIN: u64 = 4;
-/// The longest time without faults, in election timeouts. If `election_bound` is even longer, the time without
-/// faults lasts only `QUIET_TIMEOUTS_MIN` timeouts.
+/// The longest time without faults, in election timeouts. If `election_bound` is even longer, the simulator does not
+/// wait for that bound, and the time without faults lasts only `QUIET_TIMEOUTS_MIN` timeouts.
 const QUIET_TIMEOUTS_MAX: u64 = 24;
 /// During the time without faults, the clients together begin this many operations per election timeout.
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
@@ -117,7 +117,7 @@ impl World {
         self.processes.iter().all(|process| !process.is_running() || stable.contains(process.id))
     }
 
-    /// The leader, if the other `voters` can replace it and no faulty member could take part in that election.
+    /// Returns the leader if the other `voters` can elect a replacement, and only stable members are running.
     fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
         let leader = self.resolve(Target::Leader, None)?;
         let (others, quorums) = (voters.without(leader), self.latest_configuration().quorums());
@@ -128,7 +128,7 @@ impl World {
         (can_be_replaced && self.are_all_running_members_stable()).then_some(leader)
     }
 
-    /// The stable voters, if every stable member knows a leader, has an intact log, and has executed `index`.
+    /// Returns the stable voters once every stable member knows a leader, has an intact log, and has executed `index`.
     fn caught_up_voters(&self, index: Index) -> Option<NodeSet> {
         let mut voters = NodeSet::EMPTY;
         for id in self.budget.stable_members().iter() {

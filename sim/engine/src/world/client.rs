@@ -20,7 +20,7 @@ use iosdb_core::{
 };
 use std::collections::BTreeMap;
 
-/// A client, across all its processes.
+/// A simulated client. This value outlives restarts of the client's process.
 #[derive(Debug)]
 pub struct SimClient {
     pub id: u8,
@@ -104,7 +104,8 @@ pub struct SimConnection {
     pub is_closed: bool,
 }
 
-/// Details that an operation's history entry lacks. A record has the same position as its operation in the history.
+/// Details of an operation that are not in the history. The record at position `i` belongs to the history's
+/// operation at position `i`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,

@@ -8,11 +8,11 @@
 //! - A connection carries only `Members` requests until its member is identified.
 //! - New connections and attempts go to the current endpoint, and the trace reports each change of that endpoint.
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
-//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. The oldest write
-//!   of a session may skip that wait once for each write that succeeds.
+//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. After a write
+//!   succeeds, the oldest pending write of the session may skip that wait once.
 //! - Suggestions of an election are at least `backoff_max` apart.
-//! - A session is neither kept alive nor abandoned early, unless its user is denied. It is closed only after the last
-//!   operation.
+//! - A keep-alive is not sent before it is due.
+//! - A session is not abandoned early, unless its user is denied. It is closed only after the last operation.
 
 use iosdb_core::{
     Span, Time,
@@ -24,7 +24,7 @@ use std::{
     mem,
 };
 
-/// A client follows a member's `retry_after` up to this delay.
+/// A client waits as long as a member's `retry_after` asks, but treats a longer `retry_after` as this delay.
 const RETRY_AFTER_MAX: Span = Span::secs(5);
 
 type Verdict = Result<(), &'static str>;
@@ -39,7 +39,7 @@ pub struct ClientCheck {
     /// search lasts until a member is identified: the client may still return to an endpoint that has answered before.
     is_searching: bool,
     /// Whether a write has succeeded since the client last retried a write early.
-    may_expedite: bool,
+    may_retry_early: bool,
     /// `None` until the client has found its cluster and then used an endpoint.
     current_endpoint: Option<EndpointId>,
     /// How often the current endpoint has failed since any member last answered.
@@ -78,7 +78,7 @@ impl ClientCheck {
             deadlines: BTreeMap::new(),
             identified_endpoints: BTreeSet::new(),
             is_searching: true,
-            may_expedite: false,
+            may_retry_early: false,
             current_endpoint: None,
             failures: 0,
             connect_not_before: Time::ZERO,
@@ -161,7 +161,7 @@ impl ClientCheck {
                 self.retry_not_before.clear();
             }
             InputSummary::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
-            InputSummary::Written => self.may_expedite = true,
+            InputSummary::Written => self.may_retry_early = true,
             InputSummary::Refused { request, retry_after } => {
                 self.retry_not_before.insert(request, now + retry_after.min(RETRY_AFTER_MAX) + self.backoff_min(1));
             }
@@ -219,7 +219,8 @@ impl ClientCheck {
         let not_before = self.retry_not_before.remove(&request.key());
         if not_before.is_some_and(|at| now < at) {
             let is_oldest = matches!(request.body, Body::Write { sequence, acked, .. } if sequence.0 == acked.0 + 1);
-            require(is_oldest && mem::take(&mut self.may_expedite), "repeats a refused request without a backoff")?;
+            let is_allowed = is_oldest && mem::take(&mut self.may_retry_early);
+            require(is_allowed, "repeats a refused request without a backoff")?;
         }
         self.check_is_current(endpoint)
     }

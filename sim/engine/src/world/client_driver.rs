@@ -86,8 +86,8 @@ impl World {
         }
     }
 
-    /// Creates a client, and returns it with its check and the members that it initially knows. Each client's list
-    /// starts at a different member.
+    /// Creates a client. Returns it with its [`ClientCheck`] and the list of members that it initially knows. The list
+    /// is rotated by the client's id, so that clients start at different members.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, ClientCheck, Vec<NodeId>) {
         let options = self.scenario.cluster.client_options();
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
@@ -293,7 +293,7 @@ impl World {
         let input = match item {
             Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
-            // This process is closing. The next process begins its own recipes.
+            // The client is shutting down, so the step is dropped. Its next incarnation begins its own recipes.
             Scheduled::Claim { .. } if client.close_deadline.is_some() => return,
             Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(client_id, *step);
@@ -626,8 +626,8 @@ impl World {
         self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
-    /// Schedules the plan lines that wait for this operation, and the client's next operation, regardless of the
-    /// outcome.
+    /// Called when an operation has ended, with any outcome. Schedules the plan lines that wait for this operation, and
+    /// the client's next operation.
     pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         let now = self.now();
         for line in self.plan.on_operation_end(client_id, number) {

@@ -21,7 +21,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that reads about `local` at `now` and runs `skew` parts per million fast, or slow if negative.
+    /// A clock that reads about `local` at `now` and runs fast by `skew` parts per million. A negative `skew`
+    /// makes it slow.
     pub fn new(now: Time, local: Time, skew: i64) -> Self {
         Self { rate_since: now, local, rate: rate_from_skew(skew), last_reading: local, has_jumped: false }
     }

@@ -110,7 +110,7 @@ impl SimDisk {
         self.before_lie = None;
     }
 
-    /// From now on syncs are reported but not performed.
+    /// From now on the disk reports syncs as complete, but does not perform them.
     pub fn start_lying(&mut self) {
         self.before_lie = Some(self.files.clone());
     }
@@ -234,8 +234,8 @@ impl SimDisk {
         crash_damage
     }
 
-    /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` at the
-    /// end of the file.
+    /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` if the
+    /// file ends first.
     pub fn read_durable(&self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
         match self.files.iter().find(|file| file.id == id) {
             Some(file) => file.read_durable(offset, length),
@@ -431,7 +431,7 @@ impl SimDisk {
         &mut self.files[position]
     }
 
-    /// Removes a file in the page cache.
+    /// Removes a file without syncing its directory, so a power loss may undo the removal.
     fn remove_unsynced(&mut self, id: FileId, (nth, incarnation): (u32, u32)) {
         let Some(file) = self.find(id) else { return };
         match file.entry {

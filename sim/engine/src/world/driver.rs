@@ -36,7 +36,7 @@ use std::mem;
 /// The operation that creates the first segment of an incarnation.
 pub(super) const FIRST_SEGMENT_OP: OpId = OpId(1);
 
-/// The time after which an operation on a blocked disk is tried again.
+/// The interval at which a pending operation checks whether its disk is still blocked.
 const BLOCKED_RETRY_INTERVAL: Span = Span::millis(20);
 
 impl World {
@@ -600,20 +600,20 @@ impl World {
         match (fault, restart_after_disk_error) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
-                // A healed node always restarts. Such a node gets here if it was paused when its disk failed in the
-                // safety phase, and has resumed in the liveness phase.
+                // A healed node always restarts. A healed node gets here if its disk failed while it was paused in the
+                // safety phase, and it has resumed in the liveness phase.
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
             (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => {
                 self.reject_old_copy(id)
             }
-            // This disk replaces another one, and the peers have not yet noticed that the old disk is gone.
+            // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
-            // When state hashes differ, a leader cannot tell which is wrong unless a majority shares its own.
+            // A leader stops itself if so many members report another state hash that no majority can share its hash.
             (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }

@@ -120,7 +120,7 @@ impl<T> EventQueue<T> {
         self.take_from_slot(handle)
     }
 
-    /// Takes the next item if it is due by `until`, and advances the time to the item's time.
+    /// Takes the next item if it is due at or before `until`, and advances `now` to the item's time.
     pub fn take(&mut self, until: Time) -> Option<T> {
         while let Some(Reverse(key)) = self.heap.peek().copied() {
             if key.time() > until {

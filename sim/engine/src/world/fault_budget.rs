@@ -21,8 +21,8 @@
 //!    one member enters a new epoch alone and then loses an entry of the previous epoch, and the others cannot commit
 //!    that entry without this member.
 //! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Each write covers three of the
-//!    six slots. The other three are identical, so even with one of them damaged, two identical slots survive a crash
-//!    during the write.
+//!    six slots. The other three are copies of each other. So even if one of these copies is damaged, two identical
+//!    slots survive a crash during the write.
 //!
 //! 4. *A whole disk is lost only by a member that is not stable, and only once the cluster is bootstrapped.* A member
 //!    with an emptied disk never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum
@@ -62,7 +62,7 @@
 //! be mistaken for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to
 //! the snapshot, so the node knows what it has lost.
 //!
-//! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
+//! A run *beyond* these limits (`disk beyond=on`) obeys only rule 1. All damage is still detectable, so nodes must
 //! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
 //!
 //! Rot affects durable bytes only. Data in the page cache is affected only by crashes.
@@ -87,11 +87,11 @@ const IDENTITY_SLOTS: u64 = 6;
 /// Which copies of which records are still intact, for every disk.
 #[derive(Debug, Default)]
 pub struct FaultBudget {
-    /// One configuration for each quorum system that the cluster may have.
+    /// One configuration for each quorum system that the cluster may use during the run.
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     may_reconfigure: bool,
-    /// The machines in `stable_machines` whose disk belongs to the cluster.
+    /// The machines in `stable_machines` that are members of the cluster.
     stable_members: NodeSet,
     /// The machines that the scenario declares stable, whether or not they are members. By default, all machines.
     stable_machines: NodeSet,
@@ -108,7 +108,7 @@ pub struct FaultBudget {
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
     has_eager_seals: bool,
-    /// Whether rules 2 and 3 are disabled.
+    /// Whether the run may exceed the limits on damage (`disk beyond=on`).
     allows_excess_damage: bool,
 }
 
@@ -314,7 +314,7 @@ impl FaultBudget {
         }
     }
 
-    /// Whether the clean stable members form a phase 1 quorum only if repaired disks are counted.
+    /// Whether the clean stable members contain a phase 1 quorum, but would not without the repaired disks.
     pub fn relies_on_repairs(&self) -> bool {
         let clean = self.stable_members.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
@@ -506,7 +506,7 @@ impl FaultBudget {
         others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), target.0, last]) as usize).copied()
     }
 
-    /// Whether seals are eager, and `record` is the position of the newest record on the disk of `id`.
+    /// Whether both hold: seals are eager, and `record` is the position of the newest record on the disk of `id`.
     pub(super) fn is_newest_sealed_eagerly(&self, id: NodeId, record: Option<usize>) -> bool {
         self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }

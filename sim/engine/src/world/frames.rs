@@ -13,7 +13,8 @@ use iosdb_core::{
 use std::fmt::Debug;
 
 impl World {
-    /// Encodes and decodes a message and checks that it is unchanged. Does nothing in runs that do not encode messages.
+    /// Encodes and decodes a message, and returns it if it is unchanged. Otherwise reports a violation. In runs that do
+    /// not encode messages, just returns the message.
     pub(super) fn round_trip<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
         let Some(encoder) = &mut self.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);

@@ -1,10 +1,10 @@
 //! Checks that a member which hears its leader neither starts nor supports an election.
 //!
 //! A member that breaks this rule deposes healthy leaders. The cluster recovers each time, so no other oracle notices.
-//! After a member has acknowledged a heartbeat, the member must wait for one of these delays before it suspects the
-//! leader:
-//! - an election timeout;
-//! - the reconnect timeout, after its link to the leader broke;
+//! After a member has acknowledged a heartbeat, the member may suspect the leader only after one of these
+//! delays:
+//! - normally, an election timeout;
+//! - the reconnect timeout, if its link to the leader breaks;
 //! - three heartbeat intervals, if a client suggests an election.
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
@@ -22,8 +22,8 @@ pub struct LeaderContact {
     arriving: Option<Heartbeat>,
     /// The latest heartbeat that the member has acknowledged without waiting for its disk.
     acknowledged: Option<Heartbeat>,
-    /// The member's commit index, and the arrival time of the last heartbeat that found either a new commit index or no
-    /// uncommitted batch.
+    /// The member's commit index, and the time since which the member has been stuck there. A heartbeat resets that
+    /// time if the commit index has changed, or if the member has no uncommitted batch.
     commit_index: (Index, Time),
 }
 

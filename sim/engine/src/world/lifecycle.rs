@@ -165,8 +165,8 @@ impl World {
         let previous = (id, self.processes[position].incarnation);
         if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
-            // A machine that lost power left its connections open. Those connections break now, because the machine
-            // responds again.
+            // After a power loss, clients still consider their old connections open. Those connections break now,
+            // because the restarted machine resets them.
             self.break_connections(previous);
         }
         let process = &mut self.processes[position];
@@ -216,7 +216,7 @@ impl World {
     }
 
     /// Opens a node with the program version installed on its machine. If the data directory needs a newer version, the
-    /// operator installs that version. Also returns the result of recovery.
+    /// simulated operator installs that version. Returns the node and the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let service = self.empty_service();
@@ -244,8 +244,8 @@ impl World {
         }
     }
 
-    /// Reports that the node's links are up or down. Both ends learn that a link is up; only the peer learns that a
-    /// link is down.
+    /// Reports that the node's links are up or down. If a link comes up, both ends are notified. If it goes down, only
+    /// the peer is notified.
     fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
         let now = self.now();
         for peer in 0..self.processes.len() {

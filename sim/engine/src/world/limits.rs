@@ -18,16 +18,17 @@ use iosdb_store::Store;
 impl World {
     /// The service of a member that has executed nothing.
     pub(super) fn empty_service(&self) -> AnyService {
-        // The operator's inspection sends a key that exceeds this limit.
+        // The simulated operator tests the limit on key length: its inspection sends a longer key.
         let (key_bytes_max, quota_bytes) = (4 << 10, self.scenario.cluster.quota_bytes);
         let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
     }
 
-    /// Called when a member reports a limit. The time bounds of the availability oracle and the figures of failovers
-    /// assume the default limits. So a lowered limit that costs time is a disturbance, like a slow link. Such a limit
-    /// delays the member's peers too. The liveness oracle makes no such allowance.
+    /// Called when a member reports a limit. The time bounds of the availability oracle and the failover statistics
+    /// assume the default limits. So a lowered limit that costs time counts as a disturbance, like a slow link. The
+    /// disturbance applies to all members, because the limit delays the member's peers too. The liveness oracle makes
+    /// no such allowance.
     pub(super) fn on_limit_reached(&mut self, limit: Limit) {
         self.outcome.marks.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
@@ -65,8 +66,9 @@ impl World {
         }
     }
 
-    /// Breaks a connection on which the network has lost a message that the client protocol never resends. A real
-    /// connection loses no message without breaking. Simulated connections lose all other messages silently.
+    /// Breaks a connection after the network has lost a message that the client protocol never resends. The protocol
+    /// relies on the fact that a real connection breaks if it loses a message. After the loss of any other message, a
+    /// simulated connection stays open.
     pub(super) fn break_after_loss(&mut self, connection: ConnectionId) {
         self.connections[connection.0 as usize].is_closed = true;
         let (client, member) = self.link_ends(connection);

@@ -4,7 +4,7 @@
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they keep sending. Their messages may
 //! arrive late or over links that work in one direction only, and must not keep the stable members from making
-//! progress. There are two exceptions, in which the other members are healed too:
+//! progress. There are two exceptions to the rule that the other members stay broken:
 //! - Their links to clients heal, because any of these members may lead, and a client must be able to reach the leader.
 //! - They heal completely if the bootstrap was interrupted, because bootstrap needs every initial member.
 //!
@@ -47,7 +47,7 @@ const EVENTS_PER_SECOND: u64 = 1_000_000;
 const RETRY_DELAY: Span = Span::millis(20);
 
 impl World {
-    /// Handles the expiry of a phase's time limit. Returns false if the run has ended.
+    /// Handles the end of the time allowed for a phase. Returns false if the run has ended.
     pub(super) fn next_phase(&mut self) -> bool {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
@@ -114,8 +114,8 @@ impl World {
         }
     }
 
-    /// Tells clients the id of the cluster, if members were removed. Too few of a client's configured endpoints may
-    /// then remain to identify the cluster. A real operator would update the endpoints.
+    /// Tells clients the id of the cluster, if members were removed. After removals, a client may have too few working
+    /// endpoints to identify the cluster by itself. A real operator would update the endpoints.
     fn name_cluster_after_removals(&mut self) {
         let Some(ghost) = &self.ghost else { return };
         let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// Brings up the links of a healed node that are still down.
+    /// Tells a healed node that its links to the other healed nodes are up.
     fn restore_links(&mut self, id: NodeId) {
         let now = self.now();
         let incarnation = self.processes[usize::from(id.0)].incarnation;

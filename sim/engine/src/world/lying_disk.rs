@@ -1,7 +1,7 @@
 //! Disks that lose data undetectably: disks that lie about syncs, and old copies of a data directory that are restored.
 //!
 //! ```text
-//! lie      syncs are reported but not performed; a power loss in this incarnation undoes all later writes
+//! lie      syncs are reported but not performed; a power loss in this incarnation undoes all writes since the lie
 //! copy     a copy of the directory is taken, with the contents that a reader of its files sees
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
@@ -52,7 +52,7 @@ impl World {
         true
     }
 
-    /// Ends a lie. Returns whether everything written since the lie began is lost, which only a power loss can cause.
+    /// Ends a lie. Returns whether the writes since the start of the lie are lost. Only a power loss can lose them.
     pub(super) fn end_lie(&mut self, id: NodeId, is_power_loss: bool) -> bool {
         let position = usize::from(id.0);
         if !self.processes[position].disk.is_lying() {
@@ -137,8 +137,8 @@ impl World {
         true
     }
 
-    /// Breaks every link to a member before anything from its next incarnation arrives, because each incarnation uses
-    /// connections of its own.
+    /// Breaks every link to a member now, so that its peers see the break before any message of its next incarnation.
+    /// Real incarnations never share a connection either.
     fn break_links(&mut self, id: NodeId) {
         let now = self.now();
         for other in self.processes.iter().filter(|other| other.is_running()) {

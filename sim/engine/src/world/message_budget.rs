@@ -18,7 +18,7 @@ use iosdb_core::{Index, Time};
 
 /// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
 const MESSAGES_PER_REASON: u64 = 4;
-/// Every run gets this many additional reasons to send, to bring up links and elect a leader.
+/// A fixed number of reasons that every run gets in addition. They pay for bringing up links and electing a leader.
 const REASONS_BASE: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Checks the number of messages when everything is done.
+    /// Checks that the liveness phase has stayed within its message budget. Called once all work is done.
     pub(super) fn check_message_budget(&mut self) {
         let (before, now) = (self.phase_start, self.progress());
         let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(before, now));

@@ -22,7 +22,7 @@
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver`, `client_check` | clients, the loop around one step of a client, and its check |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
-//! | `store_clients`, `model_check` | clients with any request of the store, and the comparison with its model |
+//! | `store_clients`, `model_check` | clients that send all kinds of store requests; the comparison with a model |
 //! | `users`, `rights` | the users of clients, their administrator, and the oracle `rights` |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
 //! | `subject` | clients of a service other than the store |
@@ -35,7 +35,7 @@
 //! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
 //! | `leader_contact` | the check that no member starts or supports an election while it hears its leader |
 //! | `calm` | measured failovers and a long time without faults, at the end of the liveness phase |
-//! | `abstraction` | the cluster's state, abstracted from names and numbers |
+//! | `abstraction` | the cluster's state in an abstract form, without names, numbers and times |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `audit`, `requested_changes` | counters and reports of members, and what operators learn about changes |
@@ -309,7 +309,7 @@ impl World {
     fn reset(&mut self, scenario: &Scenario) {
         self.scenario = scenario.clone();
         if self.subject.is_some() {
-            // Only the store supports watches and locks.
+            // These kinds of clients work only with the store.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
             (workload.etcd, workload.users) = Default::default();

@@ -1,6 +1,6 @@
 //! The oracle `model`: every reply of every member is compared with the [naive model](crate::store_model).
 //!
-//! The model executes a batch when the first member has executed it. That member reports the log time of the batch,
+//! The model executes a batch as soon as any member has executed it. That member reports the log time of the batch,
 //! and the session and sequence number of each request that took effect. The ghost checks these reports. The payload of
 //! a request is recorded when it arrives at a member, so the model sees the requests of every kind of client.
 //!
@@ -47,8 +47,9 @@ pub struct ModelCheck {
 #[derive(Debug)]
 pub struct Write {
     pub request: Bytes,
-    /// The callers of all attempts of the write, and whether the first attempt came from a gateway.
+    /// The callers of all attempts of the write.
     pub callers: Vec<Caller>,
+    /// Whether the first attempt came from a gateway.
     is_relayed: bool,
     /// Whether the request has reached a member whose state allowed admitting it.
     is_admitted: bool,
@@ -82,7 +83,7 @@ impl ModelCheck {
         }
     }
 
-    /// Models a backup in which these requests have taken effect, and whose cluster continues after `index`.
+    /// Starts the model from a backup in which `requests` have taken effect. The restored log continues after `index`.
     pub fn begin_with(&mut self, index: Index, requests: &[Bytes]) {
         requests.iter().for_each(|request| _ = self.model.write(index, 0, request));
         self.states.push((index, self.model.state().clone()));

@@ -9,7 +9,7 @@
 //! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.
 //!
-//! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. Every block except a
+//! Blocks (partitions, isolations, cuts, clogs) may overlap and recur. Each ends on its own. Every block except a
 //! clog loses the messages that are sent on its links. A message on a clogged link waits at the receiving end: the code
 //! that takes the message off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it
 //! waits.
@@ -181,7 +181,7 @@ impl Network {
         }
     }
 
-    /// Decides the outcome of one message. If an override applies, its entry in `used` is set.
+    /// Decides whether and when one message arrives. If an override applies, its entry in `used` is set to true.
     pub fn send(
         &mut self,
         now: Time,
@@ -265,8 +265,8 @@ impl Network {
         delayed.map(|(position, link)| (self.link(position as u16), link.priority_delay))
     }
 
-    /// Begins to block links, given as pairs of sender and receiver. A block that `clogs` delays messages instead of
-    /// losing them.
+    /// Begins to block links, given as pairs of sender and receiver. If `clogs` is true, the block delays messages
+    /// instead of losing them.
     pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], clogs: bool) {
         let links = links.iter().map(|(from, to)| self.position(*from, *to) as u16).collect();
         self.blocks.push(Block { id, clogs, is_active: false, links });
@@ -323,10 +323,10 @@ impl Network {
         self.slowdowns[usize::from(node.0)] = by;
     }
 
-    /// Permanently heals the links among `nodes` and the links of all clients. Also drops the overrides and queue
-    /// limits of all links, because an unhealed link may keep losing messages but must not always lose the same kinds.
-    /// For example, if heartbeats kept a short queue full, the leader would stay in office while all its other messages
-    /// were lost. No protocol can make progress under such conditions.
+    /// Permanently heals the links among `nodes` and the links of all clients. Also removes the overrides and queue
+    /// limits of all links. An unhealed link may keep losing messages, but it must not always lose the same kinds of
+    /// message. For example, if heartbeats kept a short queue full, the leader would stay in office while all its other
+    /// messages were lost. No protocol can make progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.endpoint_count {
             for to in 0..self.endpoint_count {

@@ -1,4 +1,4 @@
-//! Counts the trace events of nodes for the report, and checks those that the ghost cannot check.
+//! Counts the trace events of nodes for the report, and checks the events that the ghost cannot check.
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};

@@ -57,7 +57,7 @@ pub(super) struct Overload {
     applies: bool,
     next_sample: Time,
     has_load_begun: bool,
-    /// Whether a member has stopped, or a throttled disk or link has cost the cluster its leader.
+    /// Whether a member has stopped, or the cluster has lost its leader because of a throttled disk or link.
     has_crashed: bool,
     /// The most recent view whose leader opened its window, and when it did so.
     leader_view: Option<(View, Time)>,
@@ -101,7 +101,7 @@ struct Measurement {
     goodput_bytes: u64,
     /// The bytes that the bottleneck could have moved since `from`.
     capacity: u64,
-    /// Bytes of snapshots that each disk has moved since `from`.
+    /// Bytes of snapshots that each disk has read or written since `from`.
     snapshots: BTreeMap<NodeId, u64>,
     /// The minimum size of the leader's queue during the second half of the measurement. Taking the minimum keeps short
     /// bursts from counting.
@@ -116,7 +116,7 @@ struct Bursts {
     queued_bytes: u64,
     /// When the queue was last so short that it might not have been congested.
     short_queue_at: Time,
-    /// The total number of bytes by which the queue, while not congested, has grown faster than the offered load
+    /// The total size of the bursts: the growth of the queue, while it was not congested, beyond what the offered load
     /// explains.
     bytes: u64,
 }
@@ -360,7 +360,7 @@ impl World {
         let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
         // If a leader needs no other member, an executed request might cross the link only inside a snapshot.
-        // `distinct_bytes` misses such requests, so the goodput serves as a lower bound.
+        // `distinct_bytes` does not count such requests, so the goodput is used if it is larger.
         let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes.max(self.overload.goodput_bytes));
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
             let text =
@@ -394,7 +394,7 @@ impl World {
         is_recent && self.processes[usize::from(id.0)].leading.is_none()
     }
 
-    /// Whether a member knows a leader that still leads.
+    /// Whether a member knows of a leader, and that leader has not stepped down.
     fn has_leader(&self, id: NodeId) -> bool {
         let leader = self.processes[usize::from(id.0)].node.as_ref().and_then(|node| node.status().leader);
         leader.is_some_and(|leader| self.processes[usize::from(leader.0)].leading.is_some())

@@ -32,7 +32,7 @@ struct WaitingLine {
 #[derive(Debug, Default)]
 pub struct Plan {
     waiting: Vec<WaitingLine>,
-    /// Lines that wait for the end of an operation: client, operation number, position in the plan.
+    /// The lines that wait for the end of an operation, each as (client, operation number, position in the plan).
     after_operations: Vec<(u8, u32, usize)>,
     /// Two bit sets of the event kinds that lines wait for. The first is for lines that act after the event, the second
     /// for lines that act before it.
@@ -90,7 +90,8 @@ impl Plan {
     }
 
     /// The lines that this event triggers, in plan order. `before` selects the lines that act before the event takes
-    /// effect. Each event must be passed once for each value of `before`. `is_leader` tells if the event's node leads.
+    /// effect. Each event must be passed once for each value of `before`. `is_leader` is true if the event happened at
+    /// a leader.
     pub fn trigger(&mut self, event: &ProtocolEvent, is_leader: bool, before: bool) -> Vec<(usize, Trigger)> {
         let mut lines = Vec::new();
         // This is called for each event of a recorded run, and usually no line is waiting.

@@ -47,7 +47,7 @@ pub struct Process {
     pub turn: Option<Handle>,
     /// The scheduled timer; never later than the node's own deadline.
     pub timer: Option<(Handle, Time)>,
-    /// The effects of faults. They end when the member heals, at the latest.
+    /// The effects of faults. Any that remain end when the member heals.
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart, or `None` for no restart.
@@ -55,7 +55,7 @@ pub struct Process {
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart, or `None` for no
     /// restart.
     pub restart_after_stop: Option<Option<Span>>,
-    /// Whether the machine has no power, in which case peers are not told of the crash. False if only the process died.
+    /// Whether the machine has no power. False if only the process died. Peers are not told of a power loss.
     pub is_powered_off: bool,
     /// The rate error of the member's clock in parts per million.
     pub skew: i64,

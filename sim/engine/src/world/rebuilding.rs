@@ -1,14 +1,14 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
 //! In some runs, at random moments during the faults and at the end, a random set of disks is copied as if all members
-//! had stopped at once. The copies are sealed and read. The guarantees of `docs/recovery.md`:
+//! had stopped at once. The copies are sealed and read. These guarantees of `docs/recovery.md` are checked:
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
 //! - If the disks are undamaged and contain a phase 1 quorum, the recovery is complete.
 //! - The state of a complete recovery has everything that was ever chosen, and the missing disks cannot choose anything
 //!   more.
-//! - After an operator has accepted a loss, the state still has everything that one of the disks knew to be committed.
-//!   The state ends at the first gap in the logs.
+//! - After an operator has accepted a loss, the state still has every entry that any surviving disk records as
+//!   committed. The state ends at the first gap in the logs.
 //!
 //! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
 //! produce a state from such disks, because that state would lack the members' later writes.
@@ -86,7 +86,8 @@ impl World {
         self.compare_batches(&mut recovery)?;
 
         let is_damaged = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
-        // During the faults, a stable member might not know of the bootstrap yet, or have a new disk without a vote.
+        // During the faults, a stable member might not know of the bootstrap yet, or might have a new disk without a
+        // vote.
         let voters = match self.phase {
             Phase::Safety if self.plan_has_action(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => {
                 NodeSet::EMPTY
@@ -172,8 +173,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the members without a sealed disk do not form a phase 2 quorum. A recovery may complete a change
-    /// that the ghost has not seen chosen, so only runs without configuration changes are checked.
+    /// Checks that the members without a sealed disk do not form a phase 2 quorum. Runs with configuration changes are
+    /// not checked, because a recovery may complete a change that the ghost does not regard as chosen.
     fn check_missing_disks(&mut self, sealed: NodeSet) -> AuditResult {
         let has_changes = self.scenario.configurations().is_ok_and(|configurations| configurations.len() > 1);
         let epoch = self.ghost().epochs().last_range();

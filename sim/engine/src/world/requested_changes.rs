@@ -1,16 +1,16 @@
 //! Checks the answers that an operator gets about a configuration change. The ghost knows which changes are chosen. A
-//! chosen change stays chosen, so no fault can make a correct answer wrong.
+//! chosen change stays chosen, so these rules must hold under every fault:
 //!
-//! - A change that was refused every time never takes effect.
-//! - A change is shown as done only if its configuration is in force. If the change lists disks, the new epoch has
-//!   also chosen an entry, so that removed disks may be destroyed.
+//! - If all requests for a change were refused, the change never takes effect.
+//! - A change is shown as done only if its configuration is in force. A change that lists disks is shown as done only
+//!   after the new epoch has also chosen an entry, because only then may the removed disks be destroyed.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
 
 use super::World;
 use crate::{ghost::Ghost, oracle::Oracle};
 use iosdb_core::{Batch, Change, ChangeProgress, NodeId, Roster};
 
-/// The tag of the first change. Each different change has its own tag.
+/// The tag of the first change. Each distinct change has its own tag, which all requests for it share.
 const FIRST_TAG: u64 = 1 << 32;
 
 /// The changes that operators have requested, in the order of their tags.

@@ -1,7 +1,7 @@
 //! Finite resources: link bandwidth, disk throughput and CPU time.
 //!
-//! Each direction of a link has a send buffer. Frames leave the buffer in order, and only then are subject to the
-//! delays and faults of [`super::network`]. All files of a disk share its throughput. Like an event loop, a member
+//! Each direction of a link has a send buffer. Frames leave the buffer in order, and the delays and faults of
+//! [`super::network`] apply after that. All files of a disk share its throughput. Like an event loop, a member
 //! processes each sender's messages in order, and divides its CPU time equally among senders.
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
@@ -204,9 +204,9 @@ impl World {
     }
 }
 
-/// The bytes of an operation that count against a disk's throughput. Scenarios scale rates down, but headers and
-/// identity blocks keep their real size. At such a rate they would take far too long, so writing them costs only
-/// latency, not throughput.
+/// The bytes of an operation that count against a disk's throughput. Scenarios use far lower rates than real disks
+/// have, but headers and identity blocks keep their real size. Writing them at such a rate would take far too long, so
+/// they cost only latency, not throughput.
 fn disk_bytes(action: &DiskAction) -> u64 {
     match action {
         DiskAction::Write { file: FileId::Identity, .. } => 0,

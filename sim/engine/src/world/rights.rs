@@ -1,14 +1,14 @@
 //! The oracle `rights`: the members' authorization decisions must match the [model](crate::store_model).
 //!
 //! - A write is executed only if its caller has the right at exactly that point of the log, and owns the session.
-//! - A member sends a reply, an event or a denial only if one of the member's states during that step justifies the
-//!   response. So a watch gets no event after its member has applied a revocation of the right.
+//! - A member sends a reply, an event or a denial only if that is correct in at least one of the states that the
+//!   member has during that step. So a watch gets no event after its member has applied a revocation of the right.
 //! - Only the owner of a session gets its stored replies, and only an authorized caller learns that the quota is
 //!   exceeded.
 //!
 //! The model learns the owner of a session from the session's first write while authentication is on. So the model
-//! never knows an owner earlier than the members do. The sessions of gateways carry the writes of many users, and are
-//! left out.
+//! never knows an owner earlier than the members do. A gateway's session carries the writes of many users, so its
+//! owner is not checked.
 
 use super::{
     World,

@@ -49,7 +49,7 @@ pub enum Scheduled {
         /// The member that the client expects at that address.
         node: NodeId,
     },
-    /// The answer to [`Scheduled::Connect`].
+    /// The answer to a [`Scheduled::Connect`] arrives at the client.
     ConnectResult {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
@@ -67,8 +67,8 @@ pub enum Scheduled {
         connection: ConnectionId,
         message_id: MessageId,
     },
-    /// A member learns whether the client accepts more responses. The item does not carry the answer: the simulator
-    /// reads it from the client's state when the item is processed.
+    /// A member learns whether the client accepts more responses. The item only names the connection. The simulator
+    /// looks at the client's state when it processes the item.
     Backpressure {
         connection: ConnectionId,
     },
@@ -162,7 +162,7 @@ pub enum Scheduled {
         /// The node whose event triggered the line.
         it: Option<NodeId>,
     },
-    /// A node's downtime ends: the node starts if `incarnation` is still its latest one. Before the node's first
+    /// A node's downtime ends: the node starts if `incarnation` is still its latest one. For the node's first
     /// start, `incarnation` is zero.
     Start {
         node: NodeId,
@@ -176,8 +176,8 @@ pub enum Scheduled {
 }
 
 impl Scheduled {
-    /// A hash that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
-    /// behaviour, and the digest already includes state hashes whenever batches are applied.
+    /// A hash that identifies this item in the run's digest. Message payloads are left out. They follow from the nodes'
+    /// behaviour, and the digest already includes a hash of the state whenever batches are applied.
     pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {

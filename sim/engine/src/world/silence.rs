@@ -5,9 +5,9 @@
 //! traffic for hours, and may lose another member during that time. So nothing is written until
 //! - a leader has opened its window,
 //! - all stable members have the same commit index and have executed everything up to it,
-//! - all of them have entered the last epoch, and those that were removed have stopped,
+//! - all stable members have entered the last epoch, except for removed members, which have stopped,
 //! - no stable member has an incomplete log or an unreadable record, and
-//! - every session and lease has expired, unless its time to live exceeds the phase's length / `EXPIRY_DIVISOR`.
+//! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_DIVISOR`).
 //!
 //! Then one stable member crashes. If the others contain a phase 1 and a phase 2 quorum, it never comes back; otherwise
 //! it restarts. All later client requests must succeed without that member, so the repair must not leave the only copy
@@ -101,8 +101,8 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// Crashes one more stable member. If the leader is a stable member, it is picked half of the time. In all other
-    /// cases the member is picked at random.
+    /// Crashes one more stable member. With probability 1/2 it is the leader, provided that the leader is stable.
+    /// Otherwise it is a random stable member.
     pub(super) fn crash_once_more(&mut self) {
         let stable = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);

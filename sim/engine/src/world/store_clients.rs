@@ -1,4 +1,4 @@
-//! Clients whose requests are not in the history of operations: bank clients, and clients with
+//! Clients whose requests are not recorded for the linearizability check: bank clients, and clients with
 //! [random requests](crate::store_model::RandomRequests). The oracle `model` checks their replies.
 //!
 //! Each client sends one request at a time. A bank client transfers money between accounts, creates pairs of keys that
@@ -44,7 +44,7 @@ impl World {
         client_id < self.scenario.workload.random_clients
     }
 
-    /// Schedules a client's next request, if any are left.
+    /// Schedules a client's next request, unless the client has reached its maximum number of requests.
     pub(super) fn schedule_store_request(&mut self, client_id: u8) {
         let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.scenario.workload.users {
             (RANDOM_REQUESTS_MAX, Span(self.scenario.run.0 / RANDOM_REQUESTS_MAX * 2))
@@ -91,8 +91,8 @@ impl World {
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
-                // These reads always get a mode. Through the log, members would refuse them until the cluster has
-                // reached the level that adds stamps.
+                // Reads of the history always get a mode. Without one they would go through the log, and members
+                // refuse that until the cluster has reached the level that adds stamps.
                 (requests.history_request(), mode.or(Some(ReadMode::Leader)))
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)

@@ -150,8 +150,8 @@ fn reconfigure_retries_until_the_target_epoch() {
 
 #[test]
 fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
-    // The links of n0 are clogged from 1200 to 1300 ms. They carry traffic whichever member leads, because the leader
-    // sends to both other members.
+    // The links of n0 are clogged from 1200 to 1300 ms. These links carry traffic no matter which member leads,
+    // because the leader sends to both other members.
     let text = "ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n\
                 at 1200ms clog n0>n1 n1>n0 n0>n2 n2>n0 c0>n0 n0>c0 for=100ms\nrun 2s\n";
     let (mut sent, mut stuck, mut delivered) = (Vec::new(), Vec::new(), Vec::new());
@@ -270,9 +270,8 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
-    // After only one restart, the simulator refuses to restore the copy, because the peers could not tell that the copy
-    // is old. A start from the copy would reuse an incarnation number, but the peers notice that only if they have seen
-    // a higher number.
+    // A start from the copy reuses an incarnation number. The peers notice the reuse only if they have seen a higher
+    // number, and that takes two restarts. So after only one restart, the simulator refuses to restore the copy.
     let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
@@ -347,7 +346,7 @@ fn lose_member_state(world: &mut World) {
 }
 
 #[test]
-fn detects_stable_members_that_need_traffic_to_repair() {
+fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
     let after_silence = |change: fn(&mut World)| {
         let mut world = World::default();
         assert_eq!(world.run(&calm()).violation, None);

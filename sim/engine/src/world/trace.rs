@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// Whether `fact` is an acceptance at an index where some batch is really chosen.
+    /// Whether `fact` is an acceptance at an index where, according to the ghost, some batch is chosen.
     #[cold]
     pub(super) fn is_chosen(&mut self, fact: &Fact) -> bool {
         matches!(fact, Fact::Accepted { index, .. } if self.ghost().is_chosen(*index))

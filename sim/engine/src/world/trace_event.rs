@@ -1,7 +1,7 @@
 //! The trace of a run: a stream of typed events in the order in which they happen.
 //!
-//! A trace has two kinds of reader. Programs, such as those that draw a run as a diagram or narrate it as a story,
-//! match on the variants and follow a message by its [`MessageId`] and a disk operation by its number. People read the
+//! A trace has two kinds of reader. Programs match on the variants, for example to draw a diagram or to narrate the
+//! run. They follow a message by its [`MessageId`], and a disk operation by its number. People read the
 //! lines that [`TraceEvent`] prints. The trace shows more than any node knows: it reports when a batch is in fact
 //! chosen, in addition to what the nodes believe.
 //!
@@ -45,7 +45,7 @@ pub struct MessageId(pub u32);
 /// Why a message does not arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// A partition, isolation or cut blocked its link when it was sent.
+    /// When the message was sent, its link was blocked by a partition, an isolation or a cut.
     CutOff,
     /// Dropped at random or by the scenario.
     Dropped,
@@ -123,7 +123,7 @@ pub enum TraceEvent {
         /// The member's incarnation, from 1.
         incarnation: IncarnationNumber,
     },
-    /// A member refuses to start with the contents of its disk.
+    /// A member refuses to start because of the contents of its disk.
     StartRefused {
         node: NodeId,
         why: String,
@@ -254,9 +254,9 @@ pub enum TraceEvent {
     ClogEnded {
         block: BlockId,
     },
-    /// The message priorities have changed.
+    /// The priorities that decide the order of messages have changed.
     PrioritiesChanged {
-        /// The extra delay of each listed link; all others have none.
+        /// The links that have an extra delay, each with that delay.
         delays: Vec<((Endpoint, Endpoint), Span)>,
     },
     /// A fault of a member took effect or ended. This variant describes the fault only as text; a fault that programs
@@ -271,8 +271,8 @@ pub enum TraceEvent {
         what: Component,
         by: Span,
     },
-    /// The safety phase is over: no more faults are injected into these members. Links among them and links with all
-    /// clients work.
+    /// The safety phase is over: no more faults are injected into these members. The links among these members work,
+    /// and so do the links of all clients.
     Healed {
         nodes: NodeSet,
     },

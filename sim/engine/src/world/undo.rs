@@ -1,8 +1,8 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests, and the oracle `undo`.
 //!
 //! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
-//! state that the key had before the undone revisions, and the key must have no change after those revisions. This also
-//! holds for an attempt of the request that arrives late.
+//! state that the key had before the undone revisions, and the key must have no change after those revisions. Both
+//! rules also hold if a delayed copy of the undo's request is executed.
 
 use super::World;
 use crate::{
@@ -47,7 +47,7 @@ impl UndoClient {
 }
 
 impl Undo {
-    /// Takes back some of the latest changes of `keys`, if there are any.
+    /// Draws an undo of some of the latest changes of `keys`. `None` if these keys have no changes.
     fn draw(random: &mut Random, model: &StoreModel, keys: Keys<'_>) -> Option<Self> {
         let end = model.state().revision.next();
         let recent = model.changes_in(Revision(0), end).iter().rev().filter(|it| keys.contains(&it.after.key));
@@ -93,7 +93,7 @@ impl World {
             undo.awaited_request = number;
             return undo.planner.request();
         };
-        // Timeouts are rare, so one outcome in six is ignored as well, to make the undo resend its request.
+        // Timeouts alone would rarely make the undo resend a request, so the client also ignores one outcome in six.
         if random.below(6) > 0 {
             undo.awaited_request = number;
         }

@@ -21,7 +21,8 @@ use std::net::SocketAddr;
 pub(super) const TENANTS: [&str; 2] = ["ada", "bob"];
 pub(super) const ROLES: [&str; 2] = ["a", "b"];
 const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
-/// The key ranges of permissions. They overlap, touch, and end just before or after the keys of random requests.
+/// The key ranges of permissions. Some overlap or adjoin each other. Some end just before or just after a key that
+/// random requests use.
 const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"\0", b"\0"),
     (b"a", b"~"),
@@ -110,7 +111,8 @@ impl World {
         self.scenario.workload.users && client_id > 0
     }
 
-    /// The caller of a native connection, which logs in with its first request. A tenant knows its newest password.
+    /// Returns the caller of a native connection. The first call for a connection performs its login. A tenant always
+    /// knows its current password.
     pub(super) fn log_in(&mut self, connection: ConnectionId) -> Caller {
         let client_id = self.connections[connection.0 as usize].client.0;
         let (name, stranger) = (user_of(client_id), stranger(client_id));
@@ -159,8 +161,8 @@ impl World {
     fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
         let key @ (session, sequence) = self.rights.latest_owned_write?;
         let write = &self.model_check.writes[&key];
-        // The copy may execute once authentication is off. That would contradict a history that records the write as
-        // "not done", so a write is copied only if it was executed or is not in the history.
+        // If authentication is turned off, the copy may be executed. That would contradict a history that records the
+        // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.
         let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);
         let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {

@@ -15,7 +15,7 @@
 //! The *path* of a client is the client, its connections, and the members at their ends. Waiting time counts only while
 //! the client runs, every message on the path is timely, and every member on the path is undisturbed and has executed
 //! the change. Such a member sends the event at the end of its turn, or refuses the watch. At worst the client must
-//! first consume earlier events and return their credit, or open the watch. That takes only a few timely messages. A
+//! first open the watch, or consume earlier events and return their credit. That takes only a few timely messages. A
 //! refusal or a closed connection makes the client back off, so counting resumes only after the longest backoff. No
 //! time counts while the client uses a connection that has lost a message, because that message may have opened the
 //! watch or returned credit.
@@ -39,7 +39,7 @@ use iosdb_core::{
     service::Service,
 };
 
-/// The number of election timeouts for which a leader may be idle although it has work.
+/// How long a leader may stay idle while it has work, in election timeouts.
 const IDLE_LEADER_TIMEOUTS: u64 = 2;
 
 /// The state of the oracle.
@@ -54,8 +54,8 @@ pub(super) struct Waiters {
 #[derive(Clone, Debug, Default)]
 struct Path {
     disturbed_until: Time,
-    /// For each member, a connection id. A connection from the client to that member may have lost a message if its id
-    /// is lower.
+    /// For each member, the lowest connection id that counts as intact. The client's connections to that member with
+    /// lower ids may have lost a message.
     first_intact_connection: Vec<u64>,
     waits: Vec<Wait>,
 }
@@ -65,7 +65,7 @@ struct Wait {
     waiter: Waiter,
     /// The awaited change is at this revision or before it.
     revision: Revision,
-    /// When all members on the path were first seen to have executed that revision.
+    /// When the oracle first saw that all members on the path had executed `revision`.
     executed_at: Option<Time>,
 }
 
@@ -81,7 +81,7 @@ struct Leader {
     id: NodeId,
     view: View,
     last_proposed: Index,
-    /// When the leader was first seen to be idle, by its own clock.
+    /// When the oracle first saw the leader idle, by the leader's clock.
     idle_since: Option<Time>,
 }
 
@@ -194,7 +194,7 @@ impl World {
         let waits: Vec<Wait> = watches.chain(self.recipe_waits(client).map(Waiter::Recipe)).map(wait_of).collect();
         let bound = self.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
         let is_overdue = |wait: &&Wait| {
-            // A claim cannot become held while a refresh of its lease is unanswered.
+            // A client cannot obtain a claim while a refresh of the claim's lease is unanswered.
             let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && client.recipes.is_refreshing();
             !is_refreshing && wait.executed_at.is_some_and(|at| now.since(at) > bound)
         };
@@ -218,7 +218,7 @@ impl World {
     }
 
     /// The time since which a client's path has been healthy, and the revision that all members on the path have
-    /// executed. The revision is absent if the client has no connection. Returns `None` if the path is not healthy now.
+    /// executed. The revision is `None` if the client has no connection. The result is `None` if the path is unhealthy.
     fn path_health(&self, client: &SimClient, path: &Path) -> Option<(Time, Option<Revision>)> {
         if client.paused || client.endpoints.iter().any(|endpoint| endpoint.is_connecting) {
             return None;

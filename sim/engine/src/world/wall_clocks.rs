@@ -6,12 +6,12 @@ use iosdb_core::{Batch, Digest, NodeId, Note, Output, Span, UnixTime};
 
 /// The true time of day at the start of a run, in January 2027.
 const START: Span = Span::secs(1_800_000_000);
-/// The error of a clock changes after this time, so the clock jumps forward or back.
+/// The error of a clock is drawn again at this interval, so the clock jumps forward or back.
 const JUMP_PERIOD: Span = Span::millis(300);
 
 impl World {
     /// A member's wall clock, in nanoseconds since 1970. The error is usually small, because the store's time of day
-    /// never goes back: after a reading that is far ahead, that time stands still.
+    /// never goes back: one reading that is far ahead would freeze the store's time for the rest of the run.
     pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
         let draw = |high, salt| {
             self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / JUMP_PERIOD.0, salt])
@@ -29,7 +29,8 @@ impl World {
         }
     }
 
-    /// The time of day of an executed client batch. `timed_batch` is that batch, if it carries a time of day.
+    /// Checks and returns the time of day of an executed client batch. `timed_batch` is that batch, or `None` if the
+    /// batch carries no time of day.
     pub(super) fn check_time_of_day(&self, digest: Digest, timed_batch: Option<&Batch>) -> Result<UnixTime, String> {
         let time = timed_batch.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
         // A cluster with upgrades, or a restored one, may not have reached the level that adds stamps.

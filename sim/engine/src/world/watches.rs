@@ -35,7 +35,7 @@ pub struct ChangeLog {
     next: Revision,
     /// The revision of the last recorded change.
     latest: Revision,
-    /// The revisions that are not in the clients' history.
+    /// The revisions that the clients' history omits, such as those of other workloads.
     left_out: LeftOut,
 }
 
@@ -88,7 +88,7 @@ impl World {
             let change_number = history::store::change_count(revision);
             let changes = self.model_check.model.changes_in(revision, revision.next()).to_vec();
             if changes.is_empty() {
-                // No change has this revision: a request has made the store's revision skip it.
+                // No change has this revision, because a request made the store skip it.
                 self.change_log.left_out.add(change_number, false, false);
             }
             // One request may change a key several times, and only its last change decides whether the key exists.
@@ -229,7 +229,7 @@ impl World {
     pub(super) fn lagging_watches(&self, client: &SimClient) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            // A watch that accepts stale events may stay at a member that is cut off for ever.
+            // A stale watch never counts as lagging: it may be served by a member that never rejoins the others.
             !filter.stale && self.matching_changes(filter, watch.next, self.change_log.next).next().is_some()
         };
         client.watches.iter().filter(move |(_, watch)| is_lagging(watch)).map(|(id, watch)| (*id, watch.next))

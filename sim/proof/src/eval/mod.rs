@@ -14,12 +14,12 @@ use crate::model::{SortId, SymbolId, Term};
 use plan::{Query, Scan};
 use std::collections::BTreeSet;
 
-/// An element of a sort. The order of the numbers is the order of the sort.
+/// An element of a sort, as a number. A smaller element has a smaller number.
 pub type Value = u64;
 
 const ARITY_MAX: usize = 5;
 
-/// The arguments of a relation, followed by zeros.
+/// The arguments of a relation, padded with zeros.
 pub type Row = [Value; ARITY_MAX];
 
 /// The part of a model that no action changes. It must satisfy the axioms.
@@ -55,8 +55,8 @@ impl<'p> State<'p> {
     }
 
     /// Performs an action. `action` is its position in the signatures given to [`Program::new`]. If the action's guards
-    /// do not hold, the state is unchanged, and the error names the first guard that cannot hold together with the
-    /// earlier ones.
+    /// do not hold, the state is unchanged, and the error names the first guard that cannot be satisfied while all
+    /// earlier guards are.
     pub fn step(&mut self, fixed: &dyn Interpretation, action: usize, arguments: &[Value]) -> Result<(), &'p str> {
         let plan = &self.program.actions[action];
         assert_eq!(arguments.len(), plan.supplied_parameters.len(), "wrong number of arguments for {}", plan.name);

@@ -1,8 +1,8 @@
 //! Compiles guards and updates to queries, as a database plans a join.
 //!
 //! Every formula becomes a search for values that satisfy a list of conditions: `forall` searches for a counterexample.
-//! A condition is tested as soon as its variables have values. A variable takes its values from the rows of a relation
-//! that a condition requires to hold. Without such a relation, the variable ranges over its whole sort.
+//! A condition is tested as soon as its variables have values. If a condition requires a relation to hold for a
+//! variable, the variable takes its values from the rows of that relation. Otherwise it ranges over its whole sort.
 
 use super::ARITY_MAX;
 use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, Update, VariableId};
@@ -12,7 +12,7 @@ use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, Update, Varia
 pub struct Program {
     model: Model,
     pub(super) actions: Vec<ActionPlan>,
-    /// For each relation, the orders of columns that scans need. The first is the declared order.
+    /// For each relation, the column orders in which scans read it. The first is the declared order.
     pub(super) column_orders: Vec<Vec<Vec<usize>>>,
 }
 
@@ -146,9 +146,9 @@ impl Planner<'_> {
                 unbound.retain(|variable| !scan.variables.contains(variable));
                 return Query::Scan(scan, Box::new(self.search(unbound, conditions, last)));
             }
-            // A relation to scan may be inside an `exists`, so the quantifier's variables join this search. That is
-            // skipped if another condition mentions them: two uses of one definition share variable ids, but may need
-            // different values.
+            // The body of an `exists` may contain a relation that can be scanned. So the quantifier's variables are
+            // added to this search, unless another condition mentions them too. The reason for this exception: two
+            // uses of one definition share variable ids, but may need different values.
             if let (Formula::Exists(variables, body), true) = conditions[position]
                 && conditions.iter().filter(|(formula, _)| mentions(formula, variables)).count() == 1
                 && mentions(body, variables)

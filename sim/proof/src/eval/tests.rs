@@ -1,4 +1,5 @@
-//! Compares the planned queries with the textbook meaning of the formulas, on random states of the protocol's model.
+//! Compares the evaluator's query plans with a naive evaluation of the formulas, on random states of the protocol's
+//! model.
 
 use super::*;
 use crate::{
@@ -34,7 +35,7 @@ impl Interpretation for Naive<'_> {
     }
 }
 
-/// All ways to give values to `variables`.
+/// All ways to extend the assignment `values` with a value for each of `variables`.
 fn assignments(variables: &[VariableId], values: &[(VariableId, Value)]) -> Vec<Vec<(VariableId, Value)>> {
     let Some((first, rest)) = variables.split_first() else { return vec![values.to_vec()] };
     VALUES.iter().flat_map(|value| assignments(rest, &[values, &[(*first, *value)]].concat())).collect()
@@ -95,7 +96,7 @@ fn set(state: &mut State, relation: SymbolId, row: Row, is_present: bool) {
     }
 }
 
-/// The parameters that the test leaves open.
+/// The parameters for which the test passes no argument. The evaluator must find their values.
 fn open_parameters(model: &Model, action: &Action) -> Vec<VariableId> {
     let is_open = |parameter: &VariableId| ["n", "w", "j"].contains(&model.variables[*parameter].name.as_str());
     action.parameters.iter().copied().filter(is_open).collect()

@@ -32,7 +32,7 @@ pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Opti
     Ok(None)
 }
 
-/// The name of the proposition that `goal` is false.
+/// The name of the proposition "`goal` is false".
 fn broken_proposition(goal: &Named) -> String {
     format!("broken.{}", goal.name)
 }
@@ -68,7 +68,8 @@ fn question<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named
     grounding
 }
 
-/// Finds a minimal solution, so that no solution has a strict subset of its facts. Returns its true propositions.
+/// Finds a solution whose set of true facts is minimal: no strict subset of that set is also a solution. Returns the
+/// propositions that are true in the solution.
 fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result<BTreeSet<String>, String> {
     let relations = model.symbols.iter().enumerate().filter(|(_, symbol)| symbol.result.is_none());
     let mut facts: Vec<String> = relations

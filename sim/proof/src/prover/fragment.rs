@@ -1,4 +1,4 @@
-//! Keeps the questions to the solver decidable, as in *Paxos Made EPR* (Padon, Losa, Sagiv and Shoham, 2017).
+//! Checks that each question to the solver is decidable, as in *Paxos Made EPR* (Padon, Losa, Sagiv and Shoham, 2017).
 //!
 //! The check builds a graph of sorts. A function adds an edge from the sort of each argument to the sort of the result.
 //! "For all x there is a y" adds an edge from the sort of x to the sort of y. If the edges form no cycle, a question

@@ -33,7 +33,7 @@ pub fn not(formula: &str) -> String {
     }
 }
 
-/// The proposition that `tuple` is in a relation. For a function, the result is the last value of the tuple.
+/// The proposition that `tuple` is in a relation. For a function, `tuple` is the arguments, then the result.
 pub fn fact(symbol: SymbolId, tuple: &[usize]) -> String {
     tuple.iter().fold(format!("f{symbol}"), |name, value| format!("{name}.{value}"))
 }
@@ -52,7 +52,7 @@ pub fn choice(variable: VariableId, value: usize) -> String {
 pub struct Grounding<'a> {
     model: &'a Model,
     sizes: Vec<usize>,
-    /// The current value of each quantified variable. The solver chooses the values of variables that are `None` here.
+    /// The value of each variable while its quantifier is being expanded. `None` means that the solver chooses it.
     values: Vec<Option<usize>>,
     /// The commands for the solver.
     pub text: String,

@@ -1,4 +1,5 @@
-//! Proves a model with the solver `z3`, and shows that the proof can fail.
+//! Proves a model with the solver `z3`. Also shows that the proof is not vacuous: every action is possible, and every
+//! guard is needed.
 
 mod example;
 mod fragment;
@@ -46,7 +47,7 @@ pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
         let Some((broken, words)) = example.and_then(|example| Some((example.broken?, example.words))) else {
             return Err(format!("without {name}, there is no small counterexample. Is the guard needed?"));
         };
-        // Proofs and examples have separate translations, so each translation checks the other.
+        // The model is translated for the solver in two ways: for proofs and for examples. Check that both agree.
         if Obligation::new(model, &model.lemmas, broken, State::After(&action))?.holds()? {
             return Err(format!("without {name}, the proof succeeds despite this counterexample:\n{words}"));
         }
@@ -69,8 +70,8 @@ fn full_name(action: &Action, guard: &Named) -> String {
     format!("{}.{}", action.name, guard.name)
 }
 
-/// Runs `job` on each item. Returns the results in the order of the items, or else the error messages, without
-/// consecutive duplicates.
+/// Runs `job` on each item. Returns the results in the order of the items. If any job fails, returns the error messages
+/// instead, without consecutive duplicates.
 fn in_parallel<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> Result<R, String> + Sync) -> Result<Vec<R>, String> {
     let items_per_thread = items.len().div_ceil(thread::available_parallelism().map_or(1, NonZero::get)).max(1);
     let results: Vec<_> = thread::scope(|scope| {

@@ -1,4 +1,5 @@
-//! Translates the model to SMT-LIB, with sorts of any size. The proof trusts this translation.
+//! Translates the model to SMT-LIB. Sorts are uninterpreted, so they may have any size. The proof trusts this
+//! translation.
 
 use crate::model::{Action, Formula, Model, SymbolId, Term, VariableId};
 
@@ -57,8 +58,8 @@ impl Smt<'_> {
             let mut applies = update.condition.as_ref().map_or("true".into(), |it| self.formula(it, State::Current));
             for (parameter, argument) in symbol.parameters.iter().zip(&update.arguments).rev() {
                 applies = match argument {
-                    Term::Variable(every) if update.variables.contains(every) => {
-                        format!("(let ((x{every} x{parameter})) {applies})")
+                    Term::Variable(quantified) if update.variables.contains(quantified) => {
+                        format!("(let ((x{quantified} x{parameter})) {applies})")
                     }
                     _ => format!("(and (= x{parameter} {}) {applies})", self.term(argument)),
                 };

@@ -1,4 +1,4 @@
-//! A conversation with the program `z3`.
+//! Runs the solver `z3` as a child process, sends it commands, and reads its answers.
 
 use std::{
     collections::BTreeSet,
@@ -6,8 +6,8 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-/// The work that one question may take, in the solver's own units. Unlike a timeout, this limit does not depend on the
-/// machine's load.
+/// The maximum work for one satisfiability check, in the solver's own units. Unlike a timeout, this limit does not
+/// depend on the machine's load.
 const WORK_MAX: u64 = 100_000_000;
 
 const MISSING_SOLVER_MESSAGE: &str = "the solver z3 is not in PATH. On Debian: `sudo apt-get install z3`. Elsewhere: \
@@ -29,7 +29,7 @@ impl Solver {
         let input = process.stdin.take().expect("stdin is piped");
         let output = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut solver = Self { process, input, output };
-        // By default the solver skips a command that it does not understand.
+        // Make the solver exit on a command that it does not understand. By default it would skip the command.
         solver.tell("(set-option :error-behavior immediate-exit)").map(|()| solver)
     }
 

@@ -43,7 +43,7 @@ fn a_key_whose_last_change_was_freed_can_be_prefetched() {
     assert_eq!(show(&harness.run_encoded(&request)), "ok");
 }
 
-/// Other tests compare whole stores, so they rely on the equality of histories.
+/// Other tests compare whole stores, so they rely on a correct `==` for histories.
 #[test]
 fn histories_are_equal_only_with_the_same_changes_and_compaction() {
     let history = |key: &[u8], compacted| {
@@ -98,7 +98,7 @@ fn a_read_continues_after_a_compaction_until_its_history_is_freed() {
 }
 
 #[test]
-fn a_continuation_sees_a_part_of_a_transaction_and_compacted_history_only_in_a_read() {
+fn a_continuation_can_see_part_of_a_transaction_and_a_write_cannot_use_one_after_compaction() {
     let mut harness = Harness::default();
     harness.run(&[put(b"a", b"1")]);
     harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::One(b"a"), limit: 1, previous: false }]);

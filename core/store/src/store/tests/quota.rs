@@ -25,7 +25,7 @@ fn admit(harness: &Harness, operations: &[Operation<'_>]) -> Result<(), RequestE
     harness.store.check_quota(Default::default(), &request)
 }
 
-/// Checks the admission of a transaction whose condition holds.
+/// Whether the store admits a transaction with these branches. Its condition is always true.
 fn admit_branches(harness: &Harness, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
     let (then, otherwise) = (encode_list(&[then]), encode_list(&[otherwise]));
     admit(

@@ -160,7 +160,7 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
 }
 
 #[test]
-fn snapshots_begun_before_and_after_the_start_batch_hold_the_state_at_their_beginning() {
+fn snapshot_ignores_later_batches_whether_begun_before_or_after_the_start_batch() {
     let history = ConfigurationHistory::new(configuration());
     let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
     for _ in 0..2 {

@@ -143,7 +143,7 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
 }
 
 #[test]
-fn aborted_snapshot_leaves_no_state() {
+fn aborted_snapshot_leaves_the_machine_unchanged() {
     let mut workload = Workload::new(Store::default(), 7);
     (0..50).for_each(|_| workload.apply_random_batch());
     let before = workload.machine.clone();

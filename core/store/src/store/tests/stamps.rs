@@ -1,4 +1,4 @@
-//! Tests of times and authors. The simulator's model checks the reads of the history in all their variants.
+//! Tests of stamps: the time and the author of a change. The simulator's model checks the many kinds of history reads.
 
 use super::*;
 use crate::store::history::Change;

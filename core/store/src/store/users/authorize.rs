@@ -1,7 +1,8 @@
 //! Authorization, as a pure function of the state, the caller and the action.
 //!
 //! A request needs the rights of all its operations, in both branches of each transaction, so the verdict does not
-//! depend on any value. The matches have no wildcards: a new operation does not compile without a rule.
+//! depend on any value. Each `match` that picks the rule for an operation has no wildcard arm, so a new operation
+//! does not compile without a rule.
 
 use super::{
     User, Users,
@@ -102,12 +103,12 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    /// The number of *hops* so far. A hop is a step from one role's interval to another role's, while checking one
-    /// range.
+    /// The number of *hops* so far. The check of one key range may need intervals of several roles. A hop is a step
+    /// from an interval of one role to an interval of another.
     hops: Cell<usize>,
     /// The permissions of all `roles` in one role. It is built only after many hops.
     merged: OnceCell<Role>,
-    /// The leases whose keys are all writable. A request may name each of them many times.
+    /// The leases whose keys have already been checked. A request may name the same lease many times.
     checked_leases: BTreeSet<LeaseId>,
 }
 
@@ -202,7 +203,7 @@ impl<'s> Check<'s> {
 
     /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, the user needs write
     /// permission on all keys of the lease, so nobody keeps a lock after losing the right to write its key. A lease
-    /// that does not exist has no keys, and the operation then fails by itself.
+    /// that does not exist passes this check. The execution of the operation then reports that the lease is missing.
     fn may_use_lease(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
             Some(owner) if *owner != self.user.id => false,

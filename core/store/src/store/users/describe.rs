@@ -1,4 +1,4 @@
-//! The lines of the audit log. They name users, roles and keys, and never a hash or a value.
+//! The lines of the audit log. They name users, roles and keys, but never show a password hash or a value.
 
 use crate::{
     List, Operation, Range, Reply, Watch,
@@ -24,7 +24,7 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
     let detailed = match operation {
         Operation::Auth(AuthRequest::Check(right)) => summarize(Action::Use(right)),
         Operation::Auth(change) if request.len() <= SHOWN_LENGTH => {
-            // Nothing has checked these names, and a line break would forge a line of the log.
+            // The names in the request are not validated. A line break in a name could forge a line of the audit log.
             describe_change(change).map(|text| text.replace(char::is_control, "?"))
         }
         Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => {

@@ -138,7 +138,7 @@ impl Store {
         entries.filter_map(|(key, entry)| Some(entry?.weight(key))).sum()
     }
 
-    /// Fails if the changes since `start` have grown a prefix that is now over its quota.
+    /// Fails if a prefix is over its quota and the changes since `start` have increased its usage.
     #[inline]
     pub(in crate::store) fn check_prefix_quotas(&self, start: Position) -> Result<(), ExecutionError> {
         let quotas = &self.users.quotas;

@@ -54,16 +54,16 @@ impl Users {
 
     /// Executes any request. After an error, nothing has changed.
     pub fn execute(&mut self, request: AuthRequest<'_>, at: &ApplyContext) -> Result<AuthReply, AuthError> {
-        let end = at.log_time + self.token_ttl();
+        let token_end = at.log_time + self.token_ttl();
         match request {
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
                 require(self.user(name).is_ok_and(|user| user.version == version), AuthError::InvalidToken)?;
-                self.tokens.issue(hash, Token { user: name.into(), version, end });
+                self.tokens.issue(hash, Token { user: name.into(), version, end: token_end });
                 return Ok(AuthReply::Issued(at.index));
             }
             AuthRequest::RenewToken { hash } => {
-                let token = Token { end, ..self.token(&hash, at.log_time)?.clone() };
+                let token = Token { end: token_end, ..self.token(&hash, at.log_time)?.clone() };
                 self.tokens.insert(hash, token);
             }
             AuthRequest::Enable if self.status.is_enabled => {}
@@ -174,8 +174,8 @@ impl Users {
     }
 
     fn set_user(&mut self, name: &str, user: User) -> Result<(), AuthError> {
-        let is_short = user.password.as_ref().is_none_or(|hash| hash.len() <= FIELD_BYTES_MAX);
-        require(is_short && user.roles.len() <= ROLES_OF_USER_MAX, AuthError::TooLarge)?;
+        let hash_fits = user.password.as_ref().is_none_or(|hash| hash.len() <= FIELD_BYTES_MAX);
+        require(hash_fits && user.roles.len() <= ROLES_OF_USER_MAX, AuthError::TooLarge)?;
         self.users.set(name.into(), Some(user));
         Ok(())
     }

@@ -42,7 +42,8 @@ const TOKEN_TTL: u8 = 71;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct User {
-    /// The auth revision at which the user was added. So a recreated user inherits no leases or sessions.
+    /// The auth revision at which the user was added. A recreated user gets a new id, and so inherits no leases or
+    /// sessions.
     id: NonZeroU64,
     password: Option<String>,
     /// The auth revision at which the password was set.
@@ -50,7 +51,7 @@ struct User {
     roles: BTreeSet<String>,
 }
 
-/// While `status.is_enabled`, the user `root` exists and has the role `root`. Each lease in `owners` exists.
+/// Invariants: each lease in `owners` exists. If `status.is_enabled`, the user `root` exists and has the role `root`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Users {
     pub status: AuthStatus,
@@ -59,7 +60,7 @@ pub(super) struct Users {
     users: Table<String, User, USER>,
     roles: Table<String, Role, ROLE>,
     tokens: Tokens,
-    /// Has no row until an administrator sets the lifetime.
+    /// The lifetime of tokens. The table is empty until an administrator sets it.
     token_ttl: Table<(), Span, TOKEN_TTL>,
     /// The id of the user who has granted each lease. A lease that was granted while authentication was disabled has no
     /// owner.
@@ -73,7 +74,8 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Whether auth requests are supported. A restored cluster starts at the first level, but may already have users.
+    /// Whether auth requests are supported. The level alone does not decide this: a restored cluster starts at the
+    /// first level, but may already have users.
     pub fn is_available(&self) -> bool {
         self.has_level || self.status.revision > 0
     }

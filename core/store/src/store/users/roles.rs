@@ -56,8 +56,8 @@ impl Intervals {
     }
 }
 
-/// Whether each of `keys` is in an interval of some role. If `keys` is empty, only its lower bound is checked.
-/// Increments `hops` for each interval that the check uses and that ends within `keys`.
+/// Whether each of `keys` is in an interval of some role. For an empty range, only the lower bound is checked.
+/// `hops` counts the work: it grows by one whenever an interval ends within `keys` and the next one must be found.
 pub(super) fn covers<'r>(
     roles: impl Iterator<Item = &'r Intervals> + Clone,
     keys: Keys<'_>,

@@ -196,7 +196,7 @@ fn a_lease_belongs_to_its_user() {
     assert!(it.may("ada", GRANT) && it.may("ada", uses[0]));
     assert_eq!(["ada", "bob", "root"].map(|name| verdicts(&it, name)), [[true; 3], [false; 3], [true; 3]]);
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
-    assert_eq!(verdicts(&it, "ada"), [false; 3], "its owner needs write on all its keys too");
+    assert_eq!(verdicts(&it, "ada"), [false; 3], "even the owner must be allowed to write all keys of the lease");
     assert!(!it.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
 
     it.manage(AuthRequest::Disable).unwrap();
@@ -344,7 +344,8 @@ impl Random {
     }
 }
 
-/// Whether a reply shows a key or value that `may_read` forbids. The key of a sequential put is the caller's own.
+/// Whether a reply shows a key or value that `may_read` forbids. The key that a sequential put returns does not count,
+/// because the caller has just created it.
 fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> bool) -> bool {
     outcomes.iter().any(|outcome| match outcome {
         OperationReply::Found(found) | OperationReply::Deleted(found) => {
@@ -376,14 +377,16 @@ fn check_noninterference(random: &mut Random) -> usize {
             granted.push((key, end, allow));
         }
     }
-    let may = |except: Allow, key: &[u8]| {
+    // Whether a permission of any kind other than `except` covers the key.
+    let is_covered = |except: Allow, key: &[u8]| {
         granted.iter().filter(|(.., allow)| *allow != except).any(|&(first, end, _)| match end {
             b"" => key == first,
             b"\0" => key >= first || first == b"\0",
             _ => first <= key && key < end,
         })
     };
-    let (may_read, may_write) = (|key: &[u8]| may(Allow::Write, key), |key: &[u8]| may(Allow::Read, key));
+    let may_read = |key: &[u8]| is_covered(Allow::Write, key);
+    let may_write = |key: &[u8]| is_covered(Allow::Read, key);
     let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
     assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Span::secs(100) }));
     let mut other = one.clone();

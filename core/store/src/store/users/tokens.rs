@@ -19,7 +19,7 @@ const TOKENS_OF_USER_MAX: usize = 16_384;
 /// evicts another user's token.
 const TOKENS_MAX: usize = 65_536;
 const TOKENS_OF_USER_MIN: usize = 64;
-/// At most this many expired tokens are removed before one batch.
+/// At most this many expired tokens are removed before each batch is applied.
 const EXPIRED_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

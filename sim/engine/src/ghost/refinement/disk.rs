@@ -1,9 +1,9 @@
 //! Promises, acceptances, restarts and repairs as actions of the model.
 //!
 //! The identity and the log are separate files, so their records become durable in any order. But a member *announces*
-//! its views in order: it sends a message, or reports a trace event, that relies on a promise or an acceptance. So the
-//! model sees a durable record only when the member announces the record's view or a later one. The model never sees a
-//! record that is not durable, so a step that relies on such a record breaks a guard.
+//! its views in order. To announce a view is to send a message, or report a trace event, that relies on a promise or an
+//! acceptance in that view. So a durable record is passed to the model only when the member announces the record's view
+//! or a later one. The model never sees a record that is not durable, so a step that relies on one breaks a guard.
 
 use super::{Action, Checked, Mapping, Member, Reader, view_value};
 use iosdb_core::{
@@ -84,8 +84,8 @@ impl Mapping {
             reader: Reader::default(),
         };
         self.members.insert(node, member);
-        // A recovered promise below the model's promise breaks a guard here. A higher one may exist only in the page
-        // cache, so the model sees it only when the member announces it.
+        // A recovered promise below the model's promise breaks a guard here. A higher one is not passed on yet: it
+        // may be in the page cache and not on the disk. The model sees it when the member announces it.
         if self.is_below_promise(m, identity.promised) {
             self.promise(m, identity.promised)?;
         }
@@ -136,17 +136,17 @@ impl Mapping {
         Ok(())
     }
 
-    /// The leader of `view` tells its commit index to the current incarnation of `node`. `node` may be the leader.
+    /// The leader of `view` tells its commit index to the current incarnation of `node`, possibly to itself.
     pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
         if !self.model.holds("incomplete", &[m]) {
             return Ok(());
         }
         let (v, c) = (view_value(view), commit_index.0);
-        self.state_commit_index(view.node, view, commit_index)?;
+        self.raise_commit_index(view.node, view, commit_index)?;
         self.model.step(Action::AnswerRepair, &[m, v, c])?;
-        // The repair target is the commit index plus the window of the member's epoch when the answer arrives. The
-        // model requires that distance only within the epoch of `view`.
+        // The member sets its repair target one window above the commit index, using the window of its current epoch.
+        // The model requires a whole window only if that epoch is the epoch of `view`.
         let window =
             if view.epoch() == promised.epoch() { self.model.cluster.window(view.epoch().0.into()) } else { 1 };
         self.model.attempt(Action::SetRepairTarget, &[m, v, c, c + window]);

@@ -16,12 +16,12 @@ impl Mapping {
         self.model.step(Action::Campaign, &[view_value(view), self.model.cluster.highest_commit_index().0])
     }
 
-    /// Takes one step of the model for each statement in a `Promise` message, which may be one part of a longer
-    /// promise.
+    /// Takes one step of the model for each fact that a `Promise` message reports. The message may be one part of a
+    /// longer promise.
     pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> Checked {
         self.announce(node, promise.view)?;
         let (m, v) = (self.member(node).id, view_value(promise.view));
-        let compacted = promise.compacted_below.max(self.model.cluster.zero());
+        let compacted = promise.compacted_through.max(self.model.cluster.zero());
         if compacted > self.model.cluster.zero() && !self.model.holds("compacted", &[m, compacted.0]) {
             self.model.step(Action::Compact, &[m, compacted.0])?;
         }

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The result of a check. The error describes the member's violation.
 pub type Checked = Result<(), String>;
 
-/// How much of the model some runs have exercised.
+/// Counts how much of the model was exercised, in one run or in several.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StepCounts {
     /// The number of steps of each action.
@@ -64,9 +64,9 @@ struct Member {
 pub struct Mapping {
     model: Model,
     members: BTreeMap<NodeId, Member>,
-    /// The nodes whose next start is on a disk that joins the cluster.
+    /// The nodes whose disk was replaced. At the next start of such a node, its new disk joins the cluster.
     replaced: NodeSet,
-    /// The indexes that a promise has reported as committed to the candidate of a view.
+    /// Contains `(view, index)` if a promise for `view` has reported `index` as committed.
     reported_commits: BTreeSet<(View, Index)>,
     /// All read rounds (see [`reads`]). The model identifies a round by its position in this list.
     rounds: Vec<Round>,
@@ -118,14 +118,14 @@ impl Mapping {
         self.replaced.insert(node);
     }
 
-    /// A disk has returned to an earlier state, and nobody can notice.
+    /// Ends the check of this run: a disk has returned to an earlier state, and no member can detect that.
     pub fn on_rollback(&mut self) {
         self.has_ended = true;
         self.outside.insert("runs_with_rollback", 1);
     }
 
-    /// A member runs on an old copy of its disk. The ghost passes on none of that member's events, so to the model the
-    /// member is silent.
+    /// A member runs on an old copy of its disk. The ghost does not forward that member's events, so the model sees a
+    /// silent member.
     pub fn on_rejected_copy(&mut self) {
         self.count_outside("rejected_copies");
     }
@@ -138,7 +138,7 @@ impl Mapping {
             Note::Leading { view, recovered } => self.lead(node, view, recovered)?,
             Note::WindowOpened { view, commit_index } => self.answer_repair(node, view, commit_index)?,
             Note::Proposed { view, index, digest, recovered } => {
-                self.state_commit_index(node, view, commit_index)?;
+                self.raise_commit_index(node, view, commit_index)?;
                 if recovered {
                     self.pick(view, index, digest)?;
                 }
@@ -172,14 +172,14 @@ impl Mapping {
     pub fn on_send(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Checked {
         match *message {
             PeerMessage::Promise(ref promise) => self.report(node, promise),
-            PeerMessage::Accept { view, commit_index, .. } => self.state_commit_index(node, view, commit_index),
-            PeerMessage::AcceptDigest(ref accept) => self.state_commit_index(node, accept.view, accept.commit_index),
+            PeerMessage::Accept { view, commit_index, .. } => self.raise_commit_index(node, view, commit_index),
+            PeerMessage::AcceptDigest(ref accept) => self.raise_commit_index(node, accept.view, accept.commit_index),
             PeerMessage::Delegate { view, index, commit_index, .. } => {
-                self.state_commit_index(node, view, commit_index)?;
+                self.raise_commit_index(node, view, commit_index)?;
                 self.model.step(Action::Delegate, &[view_value(view), index.0])
             }
             PeerMessage::Heartbeat { view, commit_index, .. } => {
-                self.state_commit_index(node, view, commit_index)?;
+                self.raise_commit_index(node, view, commit_index)?;
                 self.on_heartbeat(node, view)
             }
             PeerMessage::HeartbeatAck { view, .. } => {
@@ -203,7 +203,7 @@ impl Mapping {
 
     /// Raises the model's commit index of `view` to `commit_index`, if `node` leads that view. A delegate only repeats
     /// the leader's commit index, so its messages change nothing.
-    fn state_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
+    fn raise_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         if node != view.node {
             return Ok(());
         }

@@ -19,7 +19,7 @@ macro_rules! actions {
     };
 }
 
-// No event shows the parameters that are written as `_`, so the evaluator searches for values that satisfy the guards.
+// A parameter written as `_` appears in no event. The evaluator searches for a value of it that satisfies the guards.
 actions! {
     Campaign = "campaign(v, k)",
     Promise = "promise(m, v)",
@@ -84,7 +84,7 @@ fn view_of(value: Value) -> View {
     View { round: value / NODE_LIMIT, node: node_of(value) }
 }
 
-/// The owner of a view whose node has no vote in the view's epoch.
+/// Stands for no member. A view has this owner if its node has no vote in the view's epoch.
 const NOBODY: Value = Value::MAX;
 
 /// A minimal quorum. Supersets are left out, because they would not change the result of any guard.
@@ -98,7 +98,7 @@ struct Quorum {
 #[derive(Debug)]
 struct Voters {
     window: u64,
-    /// The member that votes for each node.
+    /// For each node id, the member (one disk of that node) that holds the node's vote.
     members: [Value; NODE_LIMIT as usize],
 }
 
@@ -256,8 +256,8 @@ impl Cluster {
     }
 }
 
-/// Only actions whose guards hold change the state. So even with a mistake in the mapping, the state is always one that
-/// the proved model can reach.
+/// The model's state in one run. An action changes the state only if the action's guards hold. So the proved model can
+/// always reach this state, even if events are mapped to the wrong actions.
 #[derive(Debug)]
 pub struct Model {
     pub cluster: Cluster,
@@ -270,7 +270,7 @@ impl Model {
         Self { cluster: Cluster::new(genesis), state: State::initial(&PROGRAM), counts: [0; _] }
     }
 
-    /// Performs an action that a member has visibly taken.
+    /// Performs an action that an event shows. A failed guard is a violation.
     pub fn step(&mut self, action: Action, arguments: &[Value]) -> Checked {
         self.perform(action, arguments).map_err(|guard| {
             let (name, parameters) = PROGRAM.signature(action as usize);

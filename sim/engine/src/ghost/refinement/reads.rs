@@ -1,8 +1,8 @@
 //! Linearizable reads as actions of the model.
 //!
 //! A read of the model is a *round*: a heartbeat round of a leader, or the question of a quorum read. A client's read
-//! may rely on a round that began after the read arrived, because such a round must see everything that the read must
-//! see.
+//! may rely on a round that began after the read arrived, because such a round sees every write that completed before
+//! the read arrived.
 
 use super::{Action, Checked, Mapping, Member, Model, view_value};
 use crate::ghost::member::PendingRead;
@@ -18,7 +18,7 @@ pub struct Round {
     began_at: u64,
 }
 
-/// The reads of one incarnation. All times are numbers of events.
+/// The reads of one incarnation. Each field that ends in `_at` holds the sequence number of an event.
 #[derive(Debug, Default)]
 pub struct Reader {
     pub applied: Index,
@@ -119,7 +119,7 @@ impl Mapping {
         reader.lease_used_at = reader.lease_used_at.max(lease_used_at);
     }
 
-    /// Does nothing if the member repeats its question.
+    /// Begins a round for a quorum read, unless the member only repeats its question with the same nonce.
     pub(super) fn begin_quorum_read(&mut self, node: NodeId, nonce: Option<Nonce>) -> Checked {
         let Member { id: m, promised, commit_index, reader: Reader { quorum_read, .. }, .. } = *self.member(node);
         if quorum_read.is_none_or(|read| read.nonce != nonce) {

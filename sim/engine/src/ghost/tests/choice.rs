@@ -243,8 +243,8 @@ fn detects_unconfirmed_read_index() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     let read_index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
-    // Each case says whether a follower acknowledges the leader's heartbeat after the read arrived at n2, and which
-    // member then sends which read index.
+    // The read arrives at n2. Each case says whether n1 then acknowledges the leader's heartbeat. It also gives the
+    // member that sends a read index to n2, and that index.
     for (is_acked, sender, reported, valid) in [
         (true, N0, Some(Index::ZERO), true),
         (false, N0, Some(Index::ZERO), false),
@@ -503,7 +503,7 @@ fn detects_session_that_outlives_its_close() {
     test.chooses(1, 1);
     test.applies(N0, 1, 1, Span::ZERO, 0);
     test.ghost.on_reply(test.now, N0, ConnectionId(1), &ClientResponse::Done { tag: 5 });
-    // n1 has not reached the close yet.
+    // n1 has not executed the `Close` yet, so it may still execute a request of the session.
     test.executes(N1, 1, 0, 1);
     test.assert_ok();
     test.note(N0, Note::Expired { session: SESSION });

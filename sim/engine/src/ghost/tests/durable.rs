@@ -1,4 +1,4 @@
-//! Tests of the rules about durability: promises, acceptances, and their reports after a restart.
+//! Tests of the durability rules for promises and acceptances, and of what a member reports after a restart.
 
 use super::*;
 

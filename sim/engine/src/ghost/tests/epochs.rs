@@ -7,7 +7,7 @@ fn disks() -> Vec<DiskNonce> {
     (0..3).map(DiskNonce).collect()
 }
 
-/// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2. They choose a batch there too.
+/// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2, which is also chosen.
 fn after_change() -> (Fixture, ConfigurationDraft) {
     after_edited_change(|_| {})
 }

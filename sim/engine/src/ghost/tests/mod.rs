@@ -194,7 +194,7 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
         from: Index(1),
         to: Index(10),
         end: Index(10),
-        compacted_below: Index::ZERO,
+        compacted_through: Index::ZERO,
         commit_index: Index::ZERO,
         loss: false,
         entries,

@@ -35,7 +35,7 @@ impl Fixture {
         self.ghost.on_restart(self.now, node, &recovered);
     }
 
-    /// The owner of `view` leads with a promise of n1 that has these entries.
+    /// The owner of `view` becomes leader, after a promise from n1 that reports `entries`.
     fn wins(&mut self, view: View, entries: Vec<PromiseEntry>) {
         let recovered = Index(entries.len() as u64);
         self.note(view.node, Note::Promised { view });

@@ -25,7 +25,7 @@ impl Keyword for Power {
 pub struct Sides {
     /// At least two disjoint groups.
     pub groups: Vec<Vec<Endpoint>>,
-    /// Whether only messages from an earlier group to a later one are lost.
+    /// If set, messages are lost in one direction only: from a group to the groups that are listed after it.
     pub oneway: bool,
 }
 
@@ -189,8 +189,8 @@ impl Argument for Shift {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Round(pub u64);
 
-/// The highest round that a scenario may use. Members ignore views with a round above [`View::ROUND_MAX`], so this
-/// limit is lower and leaves enough rounds for the rest of the run.
+/// The highest round that a scenario may use. Members ignore views with a round above [`View::ROUND_MAX`]. This
+/// limit is lower, so that enough rounds remain for the rest of the run.
 const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
 
 impl Argument for Round {

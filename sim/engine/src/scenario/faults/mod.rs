@@ -70,7 +70,7 @@ macro_rules! faults {
 
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
-    /// Stops a node between two outputs. It has no effect on a node that is down.
+    /// Stops a node between two outputs. The fault has no effect on a node that is down.
     "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
     /// Crashes the whole cluster at once.
     "crash all" CrashAll { power: Power, restart_after: Option<Span> }
@@ -79,7 +79,7 @@ faults! {
     "stop" Stop { node: Target, restart_after: Option<Span> }
     /// An operator tells a node to hand over its leadership. Without `to`, the node chooses its successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
-    /// Starts a node that is down. It has no effect on a running node.
+    /// Starts a node that is down. The fault has no effect on a running node.
     "restart" Restart { node: Target }
     /// The node processes no input. Messages and disk completions wait, and time continues.
     "pause" Pause { node: Target, fault_duration: FaultDuration }
@@ -107,7 +107,7 @@ faults! {
     /// readable, but no later sync makes them durable. The node stops itself; `restart_after` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
     /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
-    /// Several such faults do not add up: there is space again when the first of them ends.
+    /// If several such faults overlap, the disk has space again as soon as one of them ends.
     ///
     /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
@@ -123,10 +123,10 @@ faults! {
     /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
     /// without this member.
     "lie" Lie { node: Target }
-    /// Copies the node's data directory as a reader would see it at that moment.
+    /// Copies the node's data directory, as a program that reads its files would see it at that moment.
     "copy" CopyDisk { node: Target }
-    /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. This is
-    /// allowed in two cases:
+    /// The machine loses power, the copy made by `copy` replaces the contents of its disk, and the node starts from
+    /// that copy. This is allowed in two cases:
     ///
     /// - The restore is undetectable, and the quorums would still intersect as required without this member.
     /// - Every other running member knows a later incarnation of the node. The node then has to stop itself, so it

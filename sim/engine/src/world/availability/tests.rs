@@ -1,4 +1,5 @@
-//! Tests that each availability rule fires when the recorded state of a healthy cluster is corrupted.
+//! Tests that each availability rule fires. Each test runs a healthy cluster, and then falsifies the simulator's
+//! records about that cluster.
 
 use super::*;
 use crate::scenario::{Liveness, Scenario};

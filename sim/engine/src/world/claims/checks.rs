@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 /// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
 pub struct ClaimLog {
-    /// For each holder: the last report that it received. The entry is removed when the client stops holding or dies.
+    /// For each holder: its latest report that it holds the claim. Removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
     last_token: Revision,
     /// The fencing token that was last written to the guarded key.
@@ -36,7 +36,7 @@ pub struct ClaimLog {
 
 #[derive(Clone, Copy, Debug)]
 struct ObserverProgress {
-    /// The first index in `leaders` that the observer may still report.
+    /// The position in `leaders` of the earliest state that the observer may still report.
     index: usize,
     has_reported: bool,
 }

@@ -17,7 +17,7 @@ pub struct LeasedContender {
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
-    /// The time at which the application stops waiting; [`Time::NEVER`] once it has won or stopped.
+    /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has won or its lease has ended.
     acquire_deadline: Time,
     last_report: Option<Holding>,
 }

@@ -46,7 +46,7 @@ const GUARDED_KEY: &[u8] = b"guarded";
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
-/// The start of the first id range. That range belongs to a client's observer; the ranges of its claims follow.
+/// The start of the first id range. That range belongs to a client's observer. The client's claims use later ranges.
 const OBSERVER_ID: u64 = 1 << 40;
 /// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
 /// of these writes.
@@ -114,7 +114,7 @@ pub enum ClaimStep {
     Write(Fence),
     /// The client compacts the history of the store, which may end the watches of others.
     Compact,
-    /// A delayed write, sent after its recipe was told that the outcome is unknown.
+    /// A delayed write. Its recipe has already been told that the outcome is unknown.
     LateWrite(Bytes),
 }
 
@@ -202,7 +202,7 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Claim { client, step: Box::new(step) });
     }
 
-    /// Whether a client's output belongs to a recipe. If so, the recipe gets it as its next input.
+    /// Passes a client's output to the recipe that it belongs to. Returns false if the output belongs to no recipe.
     pub(super) fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (id, input) = match output {
             ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER_ID => {
@@ -368,8 +368,8 @@ impl World {
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
-                // Losing a lease can be a violation only if the scenario sets the TTL. A random TTL might be shorter
-                // than any round trip.
+                // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
+                // and might be shorter than any round trip.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
@@ -443,7 +443,8 @@ impl World {
     fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // A claim that has ended tries to revoke its lease for at most one TTL.
+        // A claim that has ended tries to revoke its lease, and gives up after one TTL. So a claim that finishes
+        // earlier, on a reply, has revoked its lease.
         let is_revoked =
             is_answer && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
@@ -484,8 +485,8 @@ impl World {
     }
 
     /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give up
-    /// too, because a dead holder's lease could outlast the run. Waiters also give up if they cannot all keep their
-    /// leases.
+    /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
+    /// refresh all their leases.
     pub(super) fn release_claims(&mut self) {
         let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.scenario.cluster.clients {

@@ -1,4 +1,4 @@
-//! Each rule for claims fires when it is broken, and only then.
+//! Tests that the oracle reports a violation if and only if a rule for claims is broken.
 
 use super::*;
 use crate::scenario::{Scenario, Workload};
@@ -80,7 +80,7 @@ fn key_is_gone_after_an_acknowledged_release() {
 }
 
 #[test]
-fn guarded_writes_and_proclaimed_values_never_go_back() {
+fn guarded_writes_and_proclaimed_values_never_decrease() {
     for key in [GUARDED_KEY, b"lock/5"] {
         let written = |values: [&str; 2]| {
             violated_oracle(ClaimKind::Election, |world| {

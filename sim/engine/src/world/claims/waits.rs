@@ -25,8 +25,8 @@ pub(super) struct RequestLog {
     pending_refreshes: Vec<OperationId>,
     /// The pending requests other than refreshes.
     pending: Vec<OperationId>,
-    /// The number of requests that have ended. Successful refreshes do not count, because a waiting claim keeps
-    /// refreshing its lease whether or not it is stuck.
+    /// The number of requests that have ended, plus the reported retries. Successful refreshes do not count, because a
+    /// waiting claim keeps refreshing its lease whether or not it is stuck.
     attempts_ended: u64,
     /// The key that a claim used in its latest attempt to enter the queue.
     queue_key: Option<Bytes>,

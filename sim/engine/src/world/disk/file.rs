@@ -41,8 +41,8 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Makes the cached writes durable, before the caller stores the new `writes`. A cached write whose sync has failed
-    /// stays unsynced, unless one of `writes` overlaps it.
+    /// Makes the cached writes durable. A cached write whose sync has failed stays unsynced, unless one of `writes`
+    /// overlaps it. `writes` are the new writes, which the caller stores afterwards.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;

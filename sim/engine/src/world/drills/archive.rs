@@ -99,7 +99,7 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     run.drill.audit()
 }
 
-/// Formats the disks with a state that has a user, because a new cluster would need an upgrade before it could add one.
+/// Formats the disks with a state that already has a user. A new cluster could add a user only after an upgrade.
 fn restore_with_user(drill: &mut Drill, mut store: Store) {
     store.set_level(INSIGHT_LEVEL);
     store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns));
@@ -166,8 +166,8 @@ impl<'a> Run<'a> {
         Catalog::new(CLUSTER, self.objects.keys().copied())
     }
 
-    /// Whether the archive has no gaps, or compaction has outrun the follower so that a gap may stay. A temporary gap
-    /// arises while a base is ahead of the segments.
+    /// True if the archive has no gaps. Also true if compaction has outrun the follower, because a gap may then be
+    /// permanent. Other gaps are temporary: they exist while a base is ahead of the segments.
     fn has_caught_up(&self) -> bool {
         self.was_outrun || self.catalog().gaps().is_empty()
     }
@@ -176,8 +176,8 @@ impl<'a> Run<'a> {
         self.random.below(count) == 0
     }
 
-    /// The clock changes only between two steps, so the state at the end of a step is the last one so far with the
-    /// store's current time of day.
+    /// Runs one step, and records the final state in `truth` under the store's time of day. The clock is set only at
+    /// the start of a step. If several steps end with the same time of day, the last state is kept.
     fn step(&mut self, has_faults: bool) -> AuditResult {
         let clock_steps = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
         self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(clock_steps * STEP.0.cast_signed());
@@ -351,7 +351,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Damages an object, and then removes it.
+    /// Removes one object, and checks that no restore yields a wrong state. If the object is a segment, also checks
+    /// that a damaged copy of it is refused.
     fn check_loss(&mut self) -> AuditResult {
         let object = *self.random.pick(&self.objects.keys().copied().collect::<Vec<_>>());
         let mut content = self.objects.remove(&object).expect("the object was picked from this map").0.to_vec();

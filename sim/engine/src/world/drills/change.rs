@@ -2,8 +2,7 @@
 //!
 //! - The change alters what the operator has asked for, and nothing else.
 //! - The leader accepts the change if and only if the reachable members contain both quorums of the new configuration,
-//!   and the new disk (if any) is up to date. Without `force`, these members must contain both quorums even without the
-//!   new disk.
+//!   and the new disk (if any) is up to date. Without `force`, the new disk does not count towards these quorums.
 //! - A refused change has no effect. The repetition of an accepted change succeeds, and has no further effect.
 //! - From the moment at which an accepted change is shown as done, the cluster needs no removed disk. Without `force`
 //!   the cluster does not need the new disk either. No acknowledged write is lost.

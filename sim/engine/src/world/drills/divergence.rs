@@ -23,8 +23,8 @@ const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
 const PUT: Operation<'static> = Operation::put_with_lease(b"key", b"right", LEASE);
 const READ: Operation<'static> = Operation::get(b"key");
-/// A request, and the request that one member executes instead. Each substitution keeps the revision right, and
-/// changes a different part of the state.
+/// A request, and the request that one member executes instead. Each substitution corrupts a different part of the
+/// state, but not the revision.
 const SUBSTITUTIONS: [(Operation<'static>, Operation<'static>); 5] = [
     (PUT, Operation::put_with_lease(b"key", b"wrong", LEASE)),
     (PUT, Operation::put_with_lease(b"kex", b"right", LEASE)),
@@ -51,14 +51,14 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
     members.iter().try_for_each(|id| drill.start(*id, service(*id)))?;
     drill.leader()?;
 
-    // A member that restarts, or installs a snapshot, must be compared as well.
+    // One member may be down for a while: the states must also be compared after a restart or a snapshot transfer.
     let others = drill.cluster.ids().without(absent_member);
     let is_absent = drill.is_durable() && quorums.phase1(others) && quorums.phase2(others) && random.below(2) == 0;
     if is_absent {
         drill.cluster.stop(absent_member);
     }
-    // These writes may cause a comparison at which all states agree. That agreement must not count for a later
-    // comparison.
+    // These writes may cause a comparison at which all states agree. That earlier agreement must not hide the
+    // divergence that follows.
     for _ in 0..random.below(2 * INDEXES_PER_COMPARISON) {
         drill.write(&[Operation::put(b"other", b"value")])?;
     }

@@ -7,8 +7,8 @@
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
-//! Each drill draws its own options, such as lazy or eager seals. Every drill that takes no backup may also run
-//! without persistence.
+//! Each drill draws its own options, such as lazy or eager seals. A drill may also run without persistence, unless it
+//! uses backups.
 
 mod archive;
 mod change;
@@ -122,7 +122,7 @@ fn encode(operations: &[Operation<'_>]) -> Bytes {
 #[derive(Default)]
 struct Observer {
     faults: Vec<(NodeId, Fault)>,
-    /// The members that a leader has told to stop, because their state differs.
+    /// The members that a leader has told to stop, because their state has diverged.
     told_to_stop: NodeSet,
     has_used_disk: bool,
     sent_kinds: BTreeSet<MessageKind>,

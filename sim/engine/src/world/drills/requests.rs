@@ -4,8 +4,9 @@
 //! - A member that waits for the bootstrap reports the role `Bootstrapping`, and refuses commands.
 //! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.
 //! - A follower refers a client to the leader if and only if the follower neither forwards nor serves the request. No
-//!   other request is refused, and every read sees the writes that were acknowledged before it.
-//! - An idle cluster only sends heartbeats and replicates log time.
+//!   other request is refused.
+//! - Every read sees the writes that were acknowledged before it.
+//! - An idle cluster sends only heartbeats, and the messages that replicate log time.
 //! - A follower that shuts down refuses every pending request.
 //!
 //! The time bound holds because links and disks are instant. A request waits only for the batching delay, and
@@ -34,7 +35,7 @@ const IDLE_MESSAGES: [MessageKind; 6] = [
     MessageKind::Chosen,
 ];
 
-/// A request that was sent on its own connection.
+/// A request that was sent. Each request has a separate connection.
 struct SentRequest {
     member: NodeId,
     connection: ConnectionId,

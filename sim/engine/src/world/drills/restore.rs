@@ -1,9 +1,9 @@
 //! A new cluster is restored from a backup of the run. A client of that cluster writes, takes a second backup, and
 //! writes more. The second backup is restored twice, and each time the client of the previous cluster returns. The
-//! guarantees of `docs/backup.md`:
+//! drill checks these guarantees of `docs/backup.md`:
 //!
-//! - A backup has no overwritten value, neither in the history nor in a cached reply.
-//! - Members with different states form no cluster, and no member serves a read before the cluster has started.
+//! - A backup contains no old value of an overwritten key, either in the history or in a cached reply.
+//! - Members with different states do not form a cluster. No member serves a read before the cluster has started.
 //! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
 //! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
 //! - Users, passwords, roles and the owners of leases match the backup.
@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 /// The time of the first restore, in microseconds since 1970: later than any clock of the run.
 const FIRST_RESTORE_MICROS: u64 = 1_900_000_000_000_000;
 const MICROS_BETWEEN_RESTORES: u64 = 60_000_000;
-/// An implausible clock, and a plausible one that is behind the backup.
+/// Two wrong times for a restore: an implausible one, and a plausible one that is earlier than the first restore.
 const WRONG_CLOCK_MICROS: [u64; 2] = [0, FIRST_RESTORE_MICROS - MICROS_BETWEEN_RESTORES];
 const LONG_TTL: Span = Span::secs(3600);
 
@@ -59,7 +59,7 @@ struct OldClient {
     clusters: Vec<ClusterId>,
     session: Option<(SessionId, Sequence)>,
     revision: Revision,
-    /// The highest revision, lease id or session id.
+    /// The highest number that those clusters have issued as a revision, a lease id or a session id.
     highest_number: u64,
 }
 
@@ -143,7 +143,7 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
     }
 }
 
-/// For each lease in order, whether each of the two tenants may use it.
+/// One pair of flags per lease, in order. The flags say which of the two tenants may use that lease.
 pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     let may_use = |lease, client| {
         let request = encode(&[Operation::Revoke { lease }]);
@@ -194,8 +194,8 @@ fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Ra
     let mut format = |drill: &mut Drill, id: NodeId, leases| {
         let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
         let restoration = restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?;
-        // If the stamp filter still held a view of the old cluster, log time would stop only if the first new view had
-        // the same number. That case is rare, so the drill checks the filter directly.
+        // The stamp filter must not keep a view of the old cluster. Such a bug would rarely show: it stops log time
+        // only if the first new view has the same number. So the drill checks the filter directly.
         audit::compare("stamp filter of a restored state", restoration.state().counting(), StampFilter::ZERO)?;
         drill.cluster.stop(id);
         drill.cluster.replace_disk(id, restoration);
@@ -264,7 +264,7 @@ fn check_contents(
     Ok(found)
 }
 
-/// Lets the client of the previous cluster use its session, its leases and its last revision.
+/// Checks that the client of the previous cluster can no longer use its session, its leases or its last revision.
 fn check_old_client(drill: &mut Drill, old: &Contents, old_client: &OldClient) -> AuditResult {
     let cluster = drill.leader()?.status().cluster;
     audit::require(cluster.is_some_and(|id| !old_client.clusters.contains(&id)), "a restored cluster has an old id")?;

@@ -1,5 +1,5 @@
-//! Random calls of the method `Maintenance/Alarm`, and their checks. The oracle `model` checks which writes an alarm
-//! refuses.
+//! Random calls of the method `Maintenance/Alarm`, and their checks. The oracle `model` checks which writes are
+//! refused while an alarm is active.
 //!
 //! Each activation names a new member id, and a client deactivates only an alarm that is active. So an alarm is active
 //! during at most one interval of the log.
@@ -64,8 +64,9 @@ impl World {
         });
     }
 
-    /// The list must have each alarm that is active throughout the call, because the member executes a write first. A
-    /// member with a full disk skips that write, and reports `NOSPACE` for itself.
+    /// Lists the alarms. The member executes a write before it answers, which brings its state up to date. So the list
+    /// must have each alarm that is active throughout the call. The exception is a member with a full disk: it skips
+    /// that write, and reports `NOSPACE` for itself.
     pub(super) fn list_alarms(&mut self, client: u8) {
         let active_before = self.active_alarms().clone();
         self.call(client, Method::unary(ALARM), &[AlarmRequest::default()], move |world, context, reply| {

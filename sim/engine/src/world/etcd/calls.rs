@@ -30,7 +30,7 @@ pub(super) const CALL_ENDED: &str = "the call has ended";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// The errors which guarantee that a write never takes effect. Any call may fail with one of them.
+/// The errors which guarantee that the refused write never takes effect. Any call may fail with one of them.
 const REFUSALS: [&str; 6] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
@@ -93,7 +93,7 @@ pub(super) struct Context {
     pub applied: Index,
     /// The log index at which the call's token was issued.
     pub token: Option<Index>,
-    /// The call's number in the trace; `None` for a workload operation, which is traced under the operation's number.
+    /// The call's number in the trace. `None` if the call is a workload operation, which has its own number there.
     pub number: Option<u32>,
 }
 
@@ -179,7 +179,7 @@ impl EtcdClient {
         })
     }
 
-    /// A number that no other call in the run uses. It is greater than the id of every member.
+    /// A number that no other call in the run uses. It is greater than every member id, so it never names a member.
     pub fn unique_number(&self, client: u8) -> u64 {
         (u64::from(self.call_count) + 1) << 8 | u64::from(client)
     }
@@ -207,7 +207,7 @@ pub(super) fn brief(message: &dyn Debug) -> String {
 }
 
 impl World {
-    /// Makes a client call a method. `check` sees each reply, or the failure of the call.
+    /// Starts a call of `method` by `client`. `check` sees each reply, or the failure of the call.
     pub(super) fn call<R: Message + Default + Debug>(
         &mut self,
         client: u8,
@@ -425,7 +425,7 @@ impl World {
         }
     }
 
-    /// Dropping an unfinished gRPC call cancels it.
+    /// Ends a call. A JSON call closes its connection. An unfinished gRPC call is cancelled just by being dropped.
     fn drop_call(&mut self, call: Call) {
         if let Transport::Json { connection } = call.transport {
             self.close_etcd_connection(connection, true);

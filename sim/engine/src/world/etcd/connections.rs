@@ -71,8 +71,8 @@ impl World {
         connection
     }
 
-    /// The applied index of the process that serves a connection. Zero unless the member's end is open, because the
-    /// member may restart with a lower index before it serves the connection.
+    /// The applied index of the process that serves a connection. Zero unless the member's end is open. Before that
+    /// end opens, the member may still restart with a lower index.
     pub(super) fn applied_index_at_member(&self, connection: usize) -> Index {
         let Connection { node, member_end, .. } = self.etcd.connections[connection];
         if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }
@@ -213,8 +213,8 @@ impl World {
         }
     }
 
-    /// Breaks a connection whose member is down. A running machine closes the connections of a dead process, but a
-    /// machine without power sends nothing.
+    /// Breaks a connection whose member is down. If only the process died, its machine closes the connection. A
+    /// machine without power sends nothing, so the client notices the break only later.
     fn break_member_end(&mut self, connection: usize, is_powered_off: bool) {
         if is_powered_off {
             self.etcd.connections[connection].member_end = MemberEnd::Closed;

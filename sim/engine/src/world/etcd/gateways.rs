@@ -128,8 +128,8 @@ impl World {
         }
     }
 
-    /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. The fault
-    /// budget must admit a change of the members, as it must for an operator's change.
+    /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A
+    /// membership change is refused unless the fault budget admits it. The same rule applies to the operator's changes.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {

@@ -47,7 +47,7 @@ pub(super) struct RequestGenerator<'a> {
     pub compacted: i64,
     value: Bytes,
     lease: i64,
-    /// The keys that the request does not write yet. etcd refuses a transaction that writes a key twice.
+    /// The keys that no operation of the request writes so far. etcd refuses a transaction that writes a key twice.
     unwritten_keys: Vec<u64>,
 }
 
@@ -214,7 +214,7 @@ impl World {
         if random.one_in(20) {
             return self.call_invalid(client, random);
         }
-        // Writes are rarely made unusual, because an unusual write is invalid and a run needs valid writes.
+        // Make writes unusual less often than other requests: an unusual write is invalid, and a run needs valid ones.
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
         match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
             Some(text) => self.send_kv(client, &request, Method::unary, move |_, _, reply| check_rejected(text, reply)),
@@ -355,8 +355,8 @@ impl World {
     /// An error carries no revision, so the check accepts an error whose cause existed at any time during the call.
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
-        // A read of the current revision survives a compaction. But it can fail as compacted if the member installs a
-        // snapshot, which replaces the member's history.
+        // A compaction does not make a read of the current revision fail. But such a read can get the error `COMPACTED`
+        // if the member installs a snapshot, which replaces the member's history.
         let has_installed = self.outcome.counters.get(Counter::Installs) > 0;
         let read_revision = |requested| match requested {
             1.. => requested,

@@ -40,7 +40,7 @@ use std::cell::Cell;
 
 /// The time to live of all leases, in seconds. It is the shortest that etcd's protocol can express.
 const TTL: i64 = 1;
-/// The part of the time to live on which a client relies, if clock rates differ by at most [`SKEW_MAX_PPM`].
+/// The part of the time to live that a client can rely on. It is safe if no clock is more than [`SKEW_MAX_PPM`] fast.
 const RELIABLE_TTL: Span = Span::millis(990);
 const SKEW_MAX_PPM: u32 = 5000;
 /// Locks and campaigns share one queue, as they may in etcd.
@@ -71,7 +71,7 @@ pub(super) struct LeaseHolder {
     won_key: Option<LeaderKey>,
 }
 
-/// A unary method whose violations belong to the oracle `lock`.
+/// A unary method. A wrong reply is reported as a violation of the oracle `lock`.
 fn method(path: &'static str) -> Method {
     Method { oracle: Oracle::Lock, ..Method::unary(path) }
 }

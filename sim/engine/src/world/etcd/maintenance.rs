@@ -87,8 +87,8 @@ impl World {
         });
     }
 
-    /// Lets the first etcd client promote or remove one of these members. Returns false if the operator has to request
-    /// the change instead.
+    /// Lets the first etcd client promote a member of `add` or remove a member of `remove`. Returns false if no call is
+    /// made. The simulated operator must then request the change.
     pub(in crate::world) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
         let can_use_etcd = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
         let Some(node) = add.iter().chain(remove.iter()).next() else { return false };
@@ -178,7 +178,7 @@ impl World {
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
-            // Accept the error if the disk was ever full: the member notices free space only at its next retry.
+            // Accept `NO_SNAPSHOTS` if the disk was ever full: the member notices free space only at its next retry.
             let may_be_full = world.processes[usize::from(context.node.0)].has_run_out_of_space;
             if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(NO_SNAPSHOTS)) {
                 return Ok(());
@@ -202,7 +202,7 @@ impl World {
         });
     }
 
-    /// Checks that all members report the same hash for a revision, at all times.
+    /// Checks that the hash of a revision is always the same, whichever member reports it.
     fn check_hash(&mut self, revision: i64, hash: u32) -> Verdict {
         let first = *self.etcd.hashes.entry(revision).or_insert(hash);
         ensure!(hash == first, "revision {revision} has the hashes {first} and {hash}");

@@ -59,7 +59,7 @@ pub(super) struct Etcd {
     revisions: model::Revisions,
     /// The highest compaction revision that any gateway has seen at its member.
     compacted: i64,
-    /// When each gateway last saw its member without a leader.
+    /// For each gateway: when it last saw that its member had no leader.
     leaderless_at: BTreeMap<NodeId, Time>,
     leases: BTreeMap<i64, leases::Lease>,
     /// The first hash that was reported for each revision.
@@ -95,7 +95,7 @@ pub enum EtcdStep {
     },
 }
 
-/// The kinds of client actions. A scenario sets the number of each kind.
+/// The kinds of client actions. A scenario sets the number of actions of each kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Activity {
     Calls = 1,
@@ -228,7 +228,7 @@ impl World {
         self.model_check.model.state().revision.0.cast_signed()
     }
 
-    /// Whether the gateways' limit on the length of a reply is lowered. No simulated reply reaches the default.
+    /// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.
     fn limits_etcd_replies(&self) -> bool {
         self.scenario.cluster.gateway_limits.reply_bytes_max < iosdb_gateway::Limits::default().reply_bytes_max
     }

@@ -1,5 +1,5 @@
-//! A naive model of etcd's key-value API, over the simulator's record of the store at every revision. It follows
-//! etcd's specification, and shares no code with the gateway or the store.
+//! A naive model of etcd's key-value API. It reads the simulator's record of the store at every revision. It
+//! follows etcd's specification, and shares no code with the gateway or the store.
 
 use crate::world::World;
 use bytes::Bytes;
@@ -83,7 +83,7 @@ impl Revisions {
     }
 }
 
-/// The execution of one request on the state of a revision.
+/// The execution of one request, starting from the store's state at a given revision.
 pub(super) struct Execution<'a> {
     revisions: &'a Revisions,
     /// The revision before the request.

@@ -41,7 +41,7 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-/// Returns `None` if etcd has no such request.
+/// The etcd request for a verb; `None` if etcd has no such request.
 fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
     let get = |key: &Data| RangeRequest { key: key.0.clone(), serializable, ..Default::default() };
     let put = |key: &Data, value: &Data| {
@@ -77,7 +77,8 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
     })
 }
 
-/// Returns `None` if the response has the wrong type. `revision` has already been converted by `change_count`.
+/// The answer that the history records for this etcd response; `None` if the response has the wrong type.
+/// `revision` has already been converted by `change_count`.
 fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> {
     let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
@@ -123,8 +124,8 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
 
 impl World {
     /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
-    /// send it instead. For example, if the leader in the liveness phase is not a stable member, only a native client
-    /// is sure to reach that leader.
+    /// send it instead. One such case is the liveness phase with a leader that is not a stable member. A gateway may
+    /// be cut off from that leader, so only a native client is sure to reach it.
     pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
         let OperationRecord { client, origin, .. } = self.records[position];
         let timeout = match origin {

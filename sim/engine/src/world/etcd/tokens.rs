@@ -1,8 +1,8 @@
-//! The logins of etcd clients in a run with users, and the gateway's part of the oracle `rights`.
+//! Logs etcd clients in, if the run has users. Also checks the gateway's access decisions for the oracle `rights`.
 //!
 //! The first client has the certificate of `root`. A tenant logs in whenever a call is denied for lack of a valid
-//! token, as etcd's Go client does, and uses that token at every member. The requests that a gateway passes to its node
-//! are checked like native requests.
+//! token, as etcd's Go client does. It then uses the new token at every member. The requests that a gateway passes to
+//! its node are checked like native requests.
 
 use super::{
     calls::{Context, Failure, Method, Verdict},

@@ -4,8 +4,8 @@
 //! notification, and resumes there on a new stream. A response must hold exactly the recorded events that match the
 //! watch, from the remembered revision up to the revision of the response's last event. This detects reordered,
 //! repeated and missing events, and revisions that are split between responses. A progress notification must not skip
-//! an undelivered event. Nor may the notification's revision go back, because the client would then get events twice
-//! after resuming.
+//! an undelivered event. Its revision must not decrease either, because the client would then get events twice after
+//! resuming.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -40,7 +40,7 @@ const ALL_WATCHES: i64 = -1;
 
 #[derive(Default)]
 pub(super) struct Watches {
-    /// In the order of their requests on the current stream.
+    /// The watches, in the order in which they were requested on the current stream.
     watches: Vec<Watch>,
     /// The fragments of an incomplete response, with the id of their watch.
     fragments: Option<(i64, Vec<Event>)>,
@@ -49,7 +49,7 @@ pub(super) struct Watches {
 }
 
 struct Watch {
-    /// The start revision in this request advances with the watch: every earlier event has arrived.
+    /// The request that creates or resumes the watch. Every event before its start revision has arrived.
     request: WatchCreateRequest,
     /// `None` until the current stream has confirmed the watch.
     id: Option<i64>,

@@ -14,8 +14,8 @@ fn configuration(quorum: QuorumSpec) -> Configuration {
     Configuration::new(ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() }).unwrap()
 }
 
-/// A fault budget in which every disk is formatted, and holds an accepted no-op at index 1 with its id slot. `core`
-/// lists the stable members; if it is empty, all members are stable.
+/// A fault budget in which every disk is formatted and holds one record, with its id slot: a no-op accepted at index 1.
+/// `core` lists the stable members; if it is empty, all members are stable.
 fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let configuration = configuration(quorum.clone());
     let mut budget = FaultBudget::default();
@@ -153,7 +153,8 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
 }
 
-/// The recovery result of n0 on a newly formatted disk. If `loss` is set, it reports unidentified lost records.
+/// The recovery result of n0 on a newly formatted disk. If `loss` is set, the result says that records were lost and
+/// that recovery cannot tell which.
 fn recovered_state(loss: bool) -> Recovered {
     let mut disk = crate::world::disk::SimDisk::default();
     let configuration = configuration(QuorumSpec::Majority);

@@ -69,8 +69,8 @@ impl World {
         }
     }
 
-    /// Whether the fault budget admits a change. The budget admits every invalid change, because no member accepts such
-    /// a change.
+    /// Whether the fault budget admits a change. An invalid change is always admitted: every member will refuse it, so
+    /// it can do no harm.
     pub(in crate::world) fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
         Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
     }

@@ -1,4 +1,4 @@
-//! Client faults: pauses, disconnects, crashes and orderly ends.
+//! Client faults: pauses, disconnects, crashes and orderly shutdowns.
 
 use super::{Fault, Occurrence};
 use crate::{

@@ -66,7 +66,7 @@ impl World {
         });
     }
 
-    /// Lets the clock of a healed node run again, if it stands still after a jump backward.
+    /// Restarts the clock of a healed node, if a jump backward has made that clock stand still.
     pub(in crate::world) fn heal_clock(&mut self, id: NodeId) {
         let now = self.now();
         if self.processes[usize::from(id.0)].clock.heal(now) {

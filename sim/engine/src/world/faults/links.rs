@@ -28,8 +28,8 @@ impl World {
         true
     }
 
-    /// Ends one occurrence of a block, and removes the block if `is_last` says that no occurrence follows. Returns
-    /// whether the block still existed.
+    /// Deactivates the block of a fault. If this is the fault's last occurrence (`is_last`), also removes the block.
+    /// Returns whether the block still existed at the time of the call.
     fn unblock(&mut self, occurrence: Occurrence, is_last: bool) -> bool {
         let block = BlockId(occurrence.line);
         let existed = self.network.set_active(block, false);

@@ -17,8 +17,8 @@ use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span
 const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
-    /// Replaces the disk, if rule 4 of the fault budget allows it. Once the new disk has joined, each later occurrence
-    /// asks the leader to make that disk a voter.
+    /// Replaces the disk, if rule 4 in `fault_budget.rs` allows it. Once the new disk has joined, each later occurrence
+    /// of this fault asks the leader to make that disk a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
@@ -73,8 +73,8 @@ impl World {
         self.request_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
-    /// Gives a machine an empty disk with which it joins the running cluster. Returns false if no running member is
-    /// bootstrapped.
+    /// Gives a machine an empty disk, so that the machine joins the running cluster. Returns false if no running member
+    /// is bootstrapped.
     fn join(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };

@@ -28,7 +28,7 @@ impl Fault for Miscount {
 }
 
 impl World {
-    /// Whether this member leads, and a `Miscount` fault has hit any member earlier in the run.
+    /// True if both hold: this member leads, and a `Miscount` fault has hit some member earlier in the run.
     pub(in crate::world) fn leads_after_miscount(&self, node: NodeId) -> bool {
         self.processes[usize::from(node.0)].leading.is_some()
             && self.outcome.counters.get(Counter::WrongStateHashes) > 0

@@ -29,8 +29,8 @@ pub(crate) trait Fault: fmt::Debug {
     /// Begins the fault, for the first time or again. Returns whether it had an effect.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
-    /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::FaultDuration) field; faults without
-    /// that field never end automatically. `is_last` is false if another occurrence is planned. Returns whether the
+    /// Ends the fault. Called when its [`FaultDuration`](crate::scenario::FaultDuration) has passed; faults without
+    /// a duration never end automatically. `is_last` is false if another occurrence is planned. Returns whether the
     /// fault can still recur; for example, a partition cannot recur after a `Heal`.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _is_last: bool) -> bool {
         unreachable!("{self:?} has no duration, so it cannot end")
@@ -151,8 +151,8 @@ impl World {
         had_effect
     }
 
-    /// Ends a fault, or begins it again. In the liveness phase, this does nothing, so members that are not stable keep
-    /// their faults.
+    /// Ends a fault, or begins it again. Does nothing in the liveness phase, so only the stable members are healed
+    /// and the others keep their faults.
     pub(super) fn begin_or_end_fault(&mut self, occurrence: Occurrence, begins: bool) {
         if self.phase != Phase::Safety {
             return;

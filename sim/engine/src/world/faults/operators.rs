@@ -36,7 +36,7 @@ impl Fault for Inspect {
     }
 }
 
-/// Builds the requests of an inspection. Their tags differ from the tags of transfers and changes.
+/// Builds the requests of an inspection. Their tags differ from those of transfers and configuration changes.
 fn inspection_requests() -> Vec<ClientRequest> {
     // Sessions are registered at index 1 or later, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };

@@ -181,7 +181,7 @@ impl TraceEvent {
     }
 }
 
-/// A client's outcome, in a few words.
+/// Displays the outcome of a client's operation in a few words.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply<'a>(pub &'a Outcome);
 

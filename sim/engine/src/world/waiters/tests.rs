@@ -53,7 +53,7 @@ fn a_client_on_a_disturbed_path_may_wait() {
 
 #[test]
 fn an_idle_leader_must_end_an_expired_lease() {
-    // The only member gets no further input, not even from its timer.
+    // In the second run, the cluster's single member gets no input after two seconds, not even from its timer.
     let lines = "cluster nodes=1 heartbeat=10ms election_timeout=100ms\nworkload lockers=1 claim=lease lease=1s\n\
                  at 1900ms pause c0\nat 2s c1 get k\nat 3s c1 get k\nat 4s c1 get k\nat 5s c1 get k";
     assert_eq!(violation_text(lines, |_, _| false), None);
