@@ -22,7 +22,7 @@ const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "c
 const HANDLER_MAX_MS: f64 = 50.0;
 
 const BUSY_SCENARIO: &str = "ios-scenario 1
-# Everything that can be drawn, five thousand times and more.
+# Every kind of event that can be drawn, and at least five thousand events in total.
 expect ok
 cluster nodes=5 clients=3
 seed 7

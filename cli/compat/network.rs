@@ -41,7 +41,8 @@ fn run(shell: &mut Command, script: &str) {
 }
 
 impl Network {
-    /// Moves this thread to the fourth machine, with all threads and processes that it starts from now on.
+    /// Creates the network and moves this thread to the fourth machine. Threads and processes that this thread starts
+    /// later run there too.
     pub fn enter() -> Self {
         require_root();
         tool("ip");

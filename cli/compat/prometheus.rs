@@ -56,7 +56,8 @@ fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
 }
 
-/// Asserts that after 65 minutes `alert` is firing if and only if `fires` is true. `series` have one sample per minute.
+/// Asserts that after 65 minutes `alert` is firing if and only if `fires` is true. Each time series has one sample per
+/// minute.
 fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
     let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
     let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");
@@ -123,7 +124,7 @@ fn promtool_accepts_metrics_and_rules() {
     assert_success(&tool("promtool").args(["check", "rules", RULES]).output().unwrap());
 }
 
-/// Alerts select series by name and labels, so both must be spelled as in etcd.
+/// Alerts select series by name and labels, so the names and labels must be spelled as in etcd.
 #[test]
 fn etcd_compatible_series_exist_in_etcd() {
     let cluster = Cluster::start(1, "");

@@ -48,7 +48,7 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
 fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
-    // If `strace` is killed, the member keeps running. `--until-eof` stops the member when its stdin is closed.
+    // Killing `strace` would not stop the member. So the test uses `--until-eof`, and closes the member's stdin.
     let serve = cluster.command(&["serve", "--until-eof"]);
     let mut strace = tool("strace");
     clean(&mut strace);

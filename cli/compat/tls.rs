@@ -1,4 +1,4 @@
-//! Tests a real member with certificates made by `openssl`: their kinds, their renewal, and the log messages.
+//! Tests a real member with certificates made by `openssl`: accepted kinds, renewal, and log messages.
 
 use crate::{
     fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},

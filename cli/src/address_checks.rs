@@ -30,8 +30,8 @@ pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     })
 }
 
-/// Warns if the directory of member `id` was formatted on another member's machine. This is not an error, because the
-/// directory may be copied later.
+/// Warns if this machine, on which the directory of member `id` was formatted, belongs to another member. This is not
+/// an error, because the directory may be copied to the right machine later.
 pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
         && let [local] = local_members(file)[..]
@@ -97,8 +97,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
     }
-    // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. It is also allowed for a
-    // host name, which other machines may resolve to a different address.
+    // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. A host name that
+    // resolves to loopback here is allowed too, because other machines may resolve it to a different address.
     if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
         return Ok(());
     }

@@ -29,7 +29,7 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
-/// Loops forever, and releases the memory of all threads to the system once it has been free for long enough.
+/// Loops forever. Returns memory to the system once it has been free for long enough, whichever thread freed it.
 pub fn return_free_memory() {
     // SAFETY: any thread may call it, any number of times. Without this call, `mi_collect` does nothing on a thread
     // that has never allocated.

@@ -46,7 +46,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     }
 }
 
-/// The newest configuration that any member reports to be in force.
+/// Asks each member which configuration is in force, and returns the newest one.
 pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {

@@ -29,11 +29,11 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of the finding. The finding's section in `docs/runbook.md` and its alert are named after it.
+    /// The name of the finding. Its alert and its section in `docs/runbook.md` are named after the finding.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
-    /// True for a current problem, false for a warning about a future one.
+    /// True for a current problem, false for a warning about a possible future problem.
     pub is_current: bool,
     /// The problem, in one sentence.
     pub description: String,
@@ -264,7 +264,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         advice.text += &format!(" ({})", replace_inline(member, all));
     } else if let Some(start_info) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
         // A service that runs with `--init` formats an empty directory. If the member has served before, the other
-        // members refuse that new directory.
+        // members refuse it when it comes back with the newly formatted directory.
         let (stop, data) = (&start_info.launch.stop, &start_info.launch.data);
         advice.text +=
             &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and ask again)");
@@ -277,8 +277,8 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let other =
         subject.more_common_report(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // This member may be occupying an address that belongs to a member of the other cluster. If so, the report `other`
-    // has the command that starts the rightful member.
+    // This member may be listening at an address that belongs to a member of the other cluster. If so, the report
+    // `other` has the command that starts the owner of the address.
     let expected_launch = other
         .launches
         .get(&subject.status.node)

@@ -69,7 +69,8 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
         .to_owned(),
         commands: Vec::new(),
     };
-    // Without a quorum no disk can be replaced, so the findings about members with a lost disk are dropped.
+    // If the quorum is lost for good, no disk can be replaced. The findings about members with a lost disk are then
+    // dropped.
     let has_lost_disk =
         |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
     let is_redundant = |finding: &Finding| {

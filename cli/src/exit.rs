@@ -38,7 +38,7 @@ pub enum Exit {
     Divergence = 12,
     /// A process of the user's command is still running after SIGKILL.
     StillRunning = 13,
-    /// The user's command cannot be started. This code and the next mean the same as in shells.
+    /// The user's command cannot be started. Codes 126 and 127 mean the same as in shells.
     CannotRun = 126,
     CommandNotFound = 127,
 }

@@ -68,8 +68,8 @@ struct FileSummary {
     bytes: u64,
     /// The number of intact records.
     records: usize,
-    /// The number of corrupt records. A corrupt record is counted only if its log index can still be read from its slot
-    /// in the id table.
+    /// The number of corrupt records. A record counts as corrupt if a readable slot of the id table names it, but the
+    /// file has no intact copy of it.
     corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,

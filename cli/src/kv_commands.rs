@@ -340,7 +340,8 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        // A brief reply has no results, so only a notice is printed. The exit code reports the outcome.
+        // A brief reply has no results to print. So it is returned as a `CommandError`, even after a success: the
+        // message is printed as a notice, and the exit code reports the outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
                 BriefReply::Done { succeeded: true } => Exit::Ok,

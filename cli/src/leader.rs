@@ -1,4 +1,4 @@
-//! Admin commands that only the leader executes. The members are tried in turn until the leader is found.
+//! Sends admin commands that only the leader can execute. The members are tried in turn until the leader is found.
 //!
 //! Even if the endpoints belong to different clusters, the command goes to members of only one cluster.
 

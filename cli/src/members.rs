@@ -66,8 +66,8 @@ impl StartInfo {
         Self { launch: launch.clone(), is_local, is_blank }
     }
 
-    /// The command that starts the member from this shell. For root, the command switches to the owner of the data
-    /// directory, because root must not run a member in another user's directory.
+    /// The command that starts the member from this shell. If the current user is root, the command runs as the owner
+    /// of the data directory, because root must not run a member in another user's directory.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
         let owner =
@@ -110,8 +110,8 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
 }
 
 /// The members as the surveying member sees them, for the web console. No member counts as local, because the user's
-/// browser may be on any machine. A member that runs but that the survey cannot reach is left out: the surveying member
-/// already reports the missing link.
+/// browser may be on any machine. A member is left out if it is running but the survey cannot reach it: the surveying
+/// member already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let (own_report, latency) = (&overview.own, overview.duration);
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);

@@ -82,7 +82,7 @@ pub fn resolve(at: Option<Moment>, connection: &mut Connection) -> Result<Option
     at.map(|moment| Ok(moment.revision(connection)?.0)).transpose()
 }
 
-/// An age counts back from the clock of this machine.
+/// An age is subtracted from the current time on this machine.
 impl FromStr for Moment {
     type Err = String;
 

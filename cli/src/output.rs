@@ -75,13 +75,14 @@ pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
     write_stdout(&escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']))
 }
 
-/// The lines and columns of stdout, if it is a terminal. An unknown size counts as unlimited.
+/// The number of lines and columns of stdout, if it is a terminal. An unknown size counts as unlimited.
 pub fn terminal_size() -> Option<(usize, usize)> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     Some([size.ws_row, size.ws_col].map(|count| if count == 0 { usize::MAX } else { count.into() }).into())
 }
 
-/// Replaces the content of the terminal, without flicker. Long lines are cut, because wrapped ones would scroll.
+/// Replaces the content of the terminal, without flicker. Long lines are cut, because wrapping them would make the
+/// terminal scroll.
 pub fn redraw(text: &str) -> Result<(), CommandError> {
     let width = terminal_size().map_or(usize::MAX, |(_, columns)| columns - 1);
     let cut = |line: &str| String::from_iter(escaped(line.as_bytes(), &[]).chars().take(width)) + "\x1b[K\n";
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_cell_pads_no_other_row() {
+    fn a_long_cell_does_not_widen_its_column() {
         let key = "k".repeat(70_000);
         let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
         assert_eq!(columns(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));

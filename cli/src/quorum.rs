@@ -1,4 +1,4 @@
-//! `ios quorum`: prints the properties of a quorum system with a given number of members, or why it is unsafe.
+//! `ios quorum`: prints the properties of a quorum system for a given number of members, or why the system is unsafe.
 
 use crate::{
     exit::{CommandError, Exit},

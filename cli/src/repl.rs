@@ -35,7 +35,7 @@ const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
-/// Runs until the input ends. With piped input, the exit code is the most severe of all lines' codes. On a terminal,
+/// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal,
 /// the exit code does not depend on the answers.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);

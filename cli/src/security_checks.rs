@@ -1,8 +1,8 @@
 //! `ios doctor --security`: checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
 //!
 //! Ports are probed as an unauthenticated client, because a running member's settings may differ from the file. Files
-//! are checked only for members on this machine. Authentication is checked too, although the benchmark has no control
-//! for it.
+//! are checked only for members on this machine. Authentication is checked too, although the benchmark does not
+//! require it.
 
 use crate::{
     config::{ClusterFile, MemberConfig},
@@ -49,7 +49,7 @@ impl Verdict {
     }
 }
 
-/// The id of a CIS control, its requirement, and the result.
+/// The id of a CIS control (a numbered rule of the benchmark), its requirement, and the result.
 type Check = (&'static str, &'static str, Verdict);
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -123,8 +123,8 @@ fn probe(address: &str, tls: Option<&Tls>, remedy: &str) -> Verdict {
     let refusal = if tls.is_some() { "it requires a certificate" } else { "it speaks only TLS" };
     match error.map(|error| io::Error::from(error).to_string()) {
         Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
-        // A wrong-port error is left to the next arm and fails the check, because it shows that a peer port has read
-        // the request.
+        // A wrong-port error shows that a peer port has read the request. So that error fails the check, in the last
+        // arm. Any other error leaves the result unknown.
         Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
         _ => Verdict::Fail(format!("{address} answers {remedy}")),
     }

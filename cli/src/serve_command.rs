@@ -17,7 +17,7 @@ pub struct ServeCommand<'a> {
     /// None for the built-in configuration.
     pub config: Option<&'a Path>,
     pub data: &'a Path,
-    /// Addresses given on the command line.
+    /// The listen addresses given on the command line.
     pub listen: &'a Listen,
     /// The value of `--log`.
     pub log: Option<&'a str>,

@@ -1,7 +1,7 @@
 //! Signal handling for all commands that run for a long time.
 //!
-//! A signal that was ignored when the program started stays ignored, also in child processes: `nohup` and the `&` of a
-//! script rely on that. So every handler is installed through this module.
+//! A signal that was ignored when the program started stays ignored, also in child processes: `nohup` and
+//! background jobs (`&`) in a script rely on that. To keep this rule, every handler is installed through this module.
 
 use crate::{exit::CommandError, output::notice};
 use signal_hook::{

@@ -77,7 +77,7 @@ impl StatusReport<'_> {
         text
     }
 
-    /// Number of committed entries that a member has not applied yet.
+    /// How far a member's `applied` index is behind the highest commit index that any member reports.
     fn lag(&self, applied: Index) -> u64 {
         statuses(self.members).map(|status| status.commit_index.0.saturating_sub(applied.0)).max().unwrap_or(0)
     }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn future_problems_are_shown_but_do_not_change_the_exit_code() {
+    fn warnings_are_shown_but_do_not_change_the_exit_code() {
         let members = [member(0, |report| report.host.durable = false)];
         assert_eq!(exit_code(&members), Exit::Ok);
         let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);

@@ -62,7 +62,7 @@ pub enum UserCommand {
     /// Take a role from a user
     #[command(alias = "revoke-role", before_help = "Example:\n  ios user revoke ada ios:operator")]
     Revoke(UserAndRole),
-    /// Set the limits of a user. For one that is left out, the highest among the user's roles counts
+    /// Set the limits of a user. An omitted limit defaults to the highest such limit among the user's roles
     #[command(before_help = "Example:\n  ios user limit billing --requests 1000 --watches 100")]
     Limit(LimitArguments),
     /// Show the roles of a user with their rights, and the limits in force
@@ -92,7 +92,7 @@ pub enum RoleCommand {
         #[command(flatten)]
         keys: KeysArguments,
     },
-    /// Take back a right, named by the same keys as in its grant
+    /// Take back a right. Specify the same keys as when it was granted
     #[command(alias = "revoke-permission", before_help = "Example:\n  ios role revoke readers config/ --prefix")]
     Revoke {
         #[command(flatten)]
@@ -127,7 +127,7 @@ pub enum AuthCommand {
     /// Using a token in the second half of its lifetime renews it.
     #[command(before_help = "Example:\n  ios auth token-ttl 1h")]
     TokenTtl {
-        /// From 2s to 24h. A token that exists keeps its end until it is renewed
+        /// From 2s to 24h. An existing token keeps its expiry time until it is renewed
         #[arg(value_name = "DURATION", value_parser = units::duration_or_seconds)]
         ttl: Option<Span>,
     },
@@ -135,10 +135,10 @@ pub enum AuthCommand {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum QuotaCommand {
-    /// Refuse writes that would make the keys with a prefix larger than a size
+    /// Limit the total size of the keys with a prefix. Writes that would exceed the limit are refused
     #[command(before_help = "Example:\n  ios quota set billing/ 100MiB")]
     Set {
-        /// It must neither begin with another prefix that has a quota, nor be the beginning of one
+        /// The prefix. Its keys must not overlap with those of another quota
         prefix: String,
         /// For keys and values, and 200 bytes of overhead for each key
         #[arg(value_parser = units::size)]
@@ -188,7 +188,7 @@ pub struct UserAndRole {
 pub struct KeysArguments {
     /// One key, or the first of several
     key: String,
-    /// The keys from KEY up to this one, which is left out
+    /// The end of a range that starts at KEY. The end itself is excluded
     #[arg(conflicts_with = "prefix")]
     end: Option<String>,
     /// All keys that begin with KEY
@@ -290,8 +290,8 @@ impl Session<'_> {
         }
     }
 
-    /// Fails if a role named `name` exists without a user of that name. Deleting a user leaves the role that `--prefix`
-    /// added, and a new user with the same name must not inherit the rights of that role.
+    /// Fails if a role named `name` exists without a user of that name. The role that `--prefix` added remains when its
+    /// user is deleted, and a new user with the same name must not inherit the rights of that role.
     fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
         if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
             let why = format!("not done: --prefix adds the role {name}, which exists; see `ios role delete --help`");

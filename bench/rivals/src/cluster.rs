@@ -61,7 +61,7 @@ impl Cluster {
         let mut servers = Servers::new(&paths.data)?;
         let (title, target) = match system {
             System::Ios(preset) => {
-                // `ios bench` writes the keys that it reads.
+                // No keys are written here, because `ios bench` itself writes the keys that it reads.
                 let clients = Clients::IosBench(ios::start(&mut servers, &paths.ios, preset).await?);
                 return Ok(Self { title: format!("Ios, {preset}"), servers, clients });
             }
@@ -74,7 +74,7 @@ impl Cluster {
             System::Floor => start_floor(&mut servers).await?,
         };
         let run_connection = |kind, clients, meter| target.run_connection(kind, clients, meter);
-        // A member may not accept clients yet, even if it is already the leader.
+        // A member that is already the leader might not be ready for clients yet.
         servers.wait_for(async || probe(run_connection).await.ok()).await?;
         fill(run_connection).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };

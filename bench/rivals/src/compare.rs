@@ -97,8 +97,8 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
     for load in &options.clients {
         for round in 1..=options.rounds {
             let mut run_order: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
-            // Alternate the order, so that a system does not always have the same predecessor: the predecessor's last
-            // writes may still be in progress.
+            // Alternate the order, so that a system does not always run after the same other system. The last writes
+            // of the previous run may still be in progress, and affect the measurement.
             if round % 2 == 0 {
                 run_order.reverse();
             }

@@ -8,7 +8,7 @@ use rustix::fs::{major, minor};
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 use tokio::time::sleep;
 
-/// A disk's counters count sectors of this many bytes, whatever the disk's real sector size.
+/// The unit of a disk's counters, in bytes. It does not depend on the disk's real sector size.
 const SECTOR_SIZE: f64 = 512.0;
 
 /// The disk or partition that holds a directory.

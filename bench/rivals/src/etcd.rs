@@ -1,4 +1,4 @@
-//! The part of etcd's gRPC interface that is needed here, and clients that share connections.
+//! Calls of etcd's gRPC interface, as far as the benchmarks need them. Several clients share one connection.
 
 pub mod messages;
 

@@ -1,8 +1,8 @@
 //! The "floor", a baseline for the comparison: three processes that copy and sync every write, and do nothing else.
 //!
 //! There is no consensus: no elections, no checks, no state and no recovery. Every system that replicates to three
-//! disks on this machine has to do at least this much, so the gap between a system's results and the floor's shows that
-//! system's overhead.
+//! disks on this machine has to do at least this much, so a system's overhead is the gap between its results and those
+//! of the floor.
 //!
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends the batch to both followers,
 //! writes and syncs its own log, waits until one follower has synced the batch too, and answers.

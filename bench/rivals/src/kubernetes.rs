@@ -31,6 +31,7 @@ use std::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
+/// The length of a full run.
 /// Shorter runs scale all intervals down proportionally, so that every periodic task still runs.
 const FULL_LENGTH: Duration = Duration::from_secs(600);
 

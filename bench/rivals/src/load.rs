@@ -26,7 +26,7 @@ pub const VALUE: [u8; 64] = [b'v'; 64];
 pub const WARM_UP: Duration = Duration::from_secs(1);
 /// Timeout for the last answers after the measurement.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of clients that write all keys before the measurement. They share one connection.
+/// Number of clients that together write every key once, before the measurement. They share one connection.
 const FILL_CLIENTS: u32 = 64;
 
 /// The kind of request.

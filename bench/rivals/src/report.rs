@@ -27,8 +27,8 @@ const COLUMNS: [Column; 6] = [
     ("load generator's time", " us", |run| run.metrics.client_cpu_us),
 ];
 
-/// A Markdown table with a row for each system and load. Each value is followed, in parentheses, by its ratio to the
-/// first system's value.
+/// A Markdown table with a row for each system and load. The first system is the reference. Each value of another
+/// system is followed, in parentheses, by its ratio to the reference.
 pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
     let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
     let mut text = format!("| load | system | {headings} |\n|{}\n", " --- |".repeat(2 + COLUMNS.len()));
@@ -120,7 +120,8 @@ fn median(mut values: Vec<f64>) -> f64 {
     (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }
 
-/// Formats a number with `digits` significant digits. All digits before the point are kept, and grouped in thousands.
+/// Formats a number with `digits` significant digits. The integer part is always printed in full, with commas
+/// between thousands. At most three decimals are printed.
 pub fn format_rounded(number: f64, digits: i32) -> String {
     let integer_digits = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
     let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);

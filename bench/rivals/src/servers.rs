@@ -18,7 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a graceful exit. SIGTERM comes before SIGKILL, because a profiling build (see `deploy/build`) writes no
 /// profile if it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between checks whether a system is ready, or has exited.
+/// Polling interval while waiting for a system to become ready or to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The clock tick of `/proc/PID/stat`: a hundredth of a second on all common architectures.
 const TICK_US: u64 = 10_000;
@@ -74,7 +74,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Sends SIGKILL to a process. It is not reaped before its restart, so that its counters can still be read.
+    /// Sends SIGKILL to a process. The process remains a zombie until its restart, so its counters can still be read.
     pub fn kill(&mut self, number: usize) -> Result<(), BoxError> {
         Ok(self.processes[number].kill()?)
     }

@@ -116,7 +116,7 @@ impl Protocol for Redis {
     }
 }
 
-/// The protocol of the floor: requests of 88 bytes, answers of 16.
+/// The protocol of the minimal server in [`crate::floor`]: requests of 88 bytes, answers of 16 bytes.
 pub struct Floor;
 
 impl Protocol for Floor {

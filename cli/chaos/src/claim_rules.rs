@@ -1,8 +1,8 @@
 //! The rules for locks and leases. After a run, the clients' records are checked against the store's changes.
 //!
 //! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid. This is
-//! safe only while the members' clocks run at the same rate, so timing checks skip records that overlap a clock fault.
-//! The rules for fencing tokens need no clock and always hold.
+//! safe only while the members' clocks run at the same rate as that clock, so timing checks skip records that overlap a
+//! clock fault. The rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
 use iosdb_client::Change;
@@ -17,8 +17,8 @@ pub const FENCED_KEY: &[u8] = b"guarded";
 pub const LEASED_PREFIX: &[u8] = b"lease/";
 /// The key to which bursts of large values are written.
 pub const BURST_KEY: &[u8] = b"burst";
-/// The longest allowed delay between the end of a lease's TTL and the deletion of its keys, excluding the duration of
-/// faults.
+/// The longest allowed delay between the end of a lease's TTL and the deletion of its keys. Time during faults does not
+/// count.
 const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 
 /// An interval in which one client held the lock.
@@ -45,7 +45,7 @@ pub struct LeaseUse {
     pub found_expired_at: Option<Time>,
 }
 
-/// The records of the clients with locks and leases.
+/// What the clients recorded about their use of locks and leases.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LockAndLeaseRecords {
     pub lock_holds: Vec<LockHold>,

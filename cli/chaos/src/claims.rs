@@ -25,7 +25,7 @@ const TIMEOUT: Span = Span::millis(1500);
 const LOCK_TIMEOUT: Span = Span::secs(5);
 /// Interval between checks that the lock is still held.
 const POLL_INTERVAL: Span = Span::millis(5);
-/// Timeout for all locks and leases to expire after the last fault.
+/// How long to wait, after the clients have stopped, until all their locks and leases have ended.
 const CLEANUP_TIMEOUT: Span = Span::secs(30);
 
 /// The running clients.
@@ -78,7 +78,7 @@ impl LockAndLeaseClients {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Stops the clients, and returns their records, or a violation that one of them saw. Unless `is_aborted` is set,
+    /// Stops the clients, and returns their records, or an error if a client has failed. Unless `is_aborted` is set,
     /// waits until all their locks and leases have ended.
     pub fn finish(self, is_aborted: bool) -> Result<LockAndLeaseRecords, String> {
         drop(self.stop_senders);
@@ -115,7 +115,7 @@ fn await_locks_and_leases_ended(endpoints: &[String]) -> Result<(), String> {
     }
 }
 
-/// Propagates the errors that faults cannot cause. All other errors are expected during faults, and become `None`.
+/// Turns an error that a fault can cause into `None`. Any other error is returned.
 fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(

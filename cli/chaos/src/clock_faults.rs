@@ -1,9 +1,9 @@
 //! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
 //!
 //! The leader determines log time, so the member whose clock will jump is first made the leader.
-//! After a jump forward, either log time jumps too, or the leader steps down at once. It steps down if the jump makes
-//! its disk or the other members appear to have been silent for too long. After a jump back, log time stops for a
-//! while, because a node never lets its own time go back.
+//! After a jump forward, either log time jumps too, or the leader steps down at once. It steps down if, by its new
+//! clock, its disk or the other members have been silent for too long. After a jump back, log time stops for a while,
+//! because a node never lets its own time go back.
 
 use crate::{
     outcome::{FaultOutcome, RunError, system_error},
@@ -76,8 +76,8 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("n{id}, the leader: {jumps}; {observed_jumps} of them affected log time or caused a step-down"))
 }
 
-/// Whether log time shows a jump of `jump` seconds between `before` and `after`. Both are pairs of real time and log
-/// time.
+/// Whether log time shows a jump of `jump` seconds between `before` and `after`. Each of the two is a pair: real time
+/// and log time.
 fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
     let (Some(from), Some(to)) = (before.1, after.1) else { return false };
     let (log_elapsed, real_elapsed) = (to.since(from), after.0.since(before.0));

@@ -15,7 +15,7 @@ use std::{fs, path::Path};
 
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
-/// Timeout for a member to exit because its directory is wrong, or to report that its directory is damaged.
+/// How long a member may take to exit if its directory is wrong, or to report damage if its directory is damaged.
 const REFUSAL_TIMEOUT: Span = Span::secs(20);
 /// What a member writes to its process log when records are missing from its disk.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
@@ -85,8 +85,8 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     }
 }
 
-/// Starts a damaged member. It must serve again. If `ios fsck` finds damage in the replicated log, the member must also
-/// report missing records in its process log.
+/// Starts a damaged member and checks that it answers a status request. If `ios fsck` finds damage in the replicated
+/// log, the member must also report missing records in its process log.
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     let is_log_damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;

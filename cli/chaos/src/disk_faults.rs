@@ -22,7 +22,7 @@ use std::{
 const FREE_BYTES: u64 = 6 << 20;
 /// Sizes of the writes that fill the disk. The last ones are small, so that no free byte remains.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
-/// Timeout for the member to run out of disk space and report it.
+/// How long to wait for the member to run out of disk space and report it.
 const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
@@ -32,7 +32,7 @@ const DISK_FULL_MESSAGE: &str = "disk is full";
 const SYNC_DELAY: Span = Span::millis(1200);
 /// Shortest and longest time that a disk is stuck.
 const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
-/// Timeout for a member under load to hit the injected error and stop.
+/// How long to wait for a member under load to hit the injected error and stop.
 const EXIT_TIMEOUT: Span = Span::secs(20);
 
 /// A mounted file system of limited size, unmounted when dropped.
@@ -139,7 +139,7 @@ impl Strace {
             Err(error) => return Ok(Err(format!("strace cannot be run: {error}"))),
         };
         let mut strace = Self { child, trace };
-        // The member is under load, so strace soon sees system calls, unless it cannot attach and exits.
+        // The member is under load, so strace soon sees system calls. If strace cannot attach, it exits.
         let has_exited_or_injected =
             cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_exited() || strace.injections() > 0)?;
         if strace.injections() > 0 || !has_exited_or_injected {

@@ -197,7 +197,7 @@ fn metadata(pair: &KeyValue) -> Metadata {
     Metadata { created, modified, version: pair.version.cast_unsigned() }
 }
 
-/// Converts a revision to the number of changes up to it, which is what a history records.
+/// Converts a revision to the number of changes up to that revision. A history records this number instead.
 fn to_change_count(revision: i64) -> u64 {
     change_count(Revision(revision.cast_unsigned()))
 }

@@ -67,7 +67,7 @@ struct SharedState {
     done_through_etcd: AtomicU64,
     not_done: AtomicU64,
     unknown: AtomicU64,
-    /// The gaps between answers that need a quorum. Stale reads do not count: a single member can answer them.
+    /// The gaps between answers to operations that need a quorum. Stale reads do not count: one member can answer them.
     gaps: Mutex<Gaps>,
     /// Set if the run was aborted. The clients then skip the final check of the keys.
     is_aborted: AtomicBool,
@@ -138,7 +138,7 @@ impl Load {
         self.shared.counts()
     }
 
-    /// The number of answers so far that needed a quorum.
+    /// How many operations that need a quorum have been answered so far.
     pub fn answers(&self) -> u64 {
         self.shared.gaps().answers()
     }
@@ -269,7 +269,7 @@ impl Worker {
             // dropped.
             let _ = stop_signal.recv_timeout(until(self.clock.now(), next_due));
         }
-        // The sender is dropped after the last fault. A client that has finished early waits here until then.
+        // Keys are checked only after the last fault, when the sender is dropped. A client that is early waits here.
         let _ = stop_signal.recv();
         let mut lost_keys = Vec::new();
         let keys_to_check =

@@ -15,7 +15,7 @@ use iosdb_server::Directory;
 use std::fs;
 
 /// Shortest and longest time that the member is down. It cannot return at once: the others refuse its new disk
-/// until one heartbeat interval after they lost their link to the member.
+/// until their link to the member has been down for one heartbeat interval.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that

@@ -3,7 +3,7 @@
 //! ```text
 //! clients --> n0, n1, n2, ...     ordinary `ios serve` processes
 //!              |  |  |
-//!              relay              two links between each pair of members, one per direction, with separate conditions
+//!              relay              two links between each pair of members, one per direction, each with its own faults
 //! ```
 //! Faults come one at a time. Within a timeout after each fault, clients must get answers again, and every member must
 //! catch up and repair its data. Only then does the next fault begin. So there is never more damage at once than the
@@ -89,7 +89,8 @@ enum Command {
     #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
                              ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Abuse(AbuseOptions),
-    /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
+    /// Limit a temporary cluster by a narrow link or a slow disk, and measure it under 0.5 to 10 times the load it can
+    /// take
     ///
     /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
     /// the load causes an election, or outcomes are unknown or wrong.

@@ -12,7 +12,7 @@ use rand::{Rng, seq::SliceRandom};
 const DURATION: (Span, Span) = (Span::millis(500), Span::millis(4000));
 /// Shortest and longest duration of `stall`. It stays short because the whole cluster is unavailable meanwhile.
 const STALL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(1500));
-/// The bandwidth of a narrow link in bytes per second, which is less than the load needs.
+/// The bandwidth of a narrow link, in bytes per second. The workload needs more than this.
 const NARROW_LINK_RATE: u64 = 100_000;
 
 /// Splits the members into two groups that cannot communicate.

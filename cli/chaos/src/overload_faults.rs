@@ -18,7 +18,8 @@ const VALUE_SIZE: RangeInclusive<usize> = 50_000..=250_000;
 /// The total bytes of a burst when there is no bottleneck. It is modest, because the watchers keep all values in memory
 /// until the end of the run.
 const BURST_BYTES: usize = 4_000_000;
-/// The bytes per second of a narrow link or a slow disk. A burst through either is one second's worth of bytes.
+/// The bytes per second of a narrow link or a slow disk. With such a bottleneck, a burst has as many bytes as pass it
+/// in one second.
 const BOTTLENECK_RATE: RangeInclusive<u64> = 1_000_000..=2_500_000;
 
 /// Writes many large values at once.

@@ -26,7 +26,7 @@ pub enum Fault {
     OneWay,
     /// All messages between members are held back and arrive late.
     NetworkStall,
-    /// Links have delay, jitter and little bandwidth.
+    /// Links have delay, jitter and low bandwidth.
     SlowNetwork,
     /// Connections between members are closed repeatedly.
     ConnectionReset,
@@ -38,7 +38,7 @@ pub enum Fault {
     OldCopy,
     /// The directory of a member is missing, empty or newly formatted.
     EmptyDirectory,
-    /// The directory of a member is deleted, and the member rejoins as a voter with an empty one.
+    /// The directory of a member is deleted, and the member rejoins as a voter with an empty directory.
     LostDisk,
     /// The disk of a member is full.
     FullDisk,

@@ -38,8 +38,8 @@ const QUEUE_MAX: usize = 64;
 const RECEIVE_BUFFER_SIZE: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
 const CATCH_UP_MAX: Span = Span::millis(2);
-/// Timeout for connecting to a member. It rarely expires: if the member is down, the connection is refused at once,
-/// and if the member is paused, the kernel accepts the connection.
+/// Timeout for connecting to a member. It rarely expires, because the kernel answers at once: it refuses the
+/// connection if the member is down, and accepts it if the member is paused.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a link does with the bytes it receives.
@@ -255,7 +255,7 @@ impl Relay {
         pair.links[usize::from(pair.dialer != usize::from(from))].set(conditions);
     }
 
-    /// Gives all links this bandwidth and otherwise normal conditions; `None` for no limit.
+    /// Resets all links to normal conditions, but with this bandwidth. `None` means no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) {
         self.links().for_each(|link| link.set(LinkConditions { bytes_per_second, ..LinkConditions::default() }));
     }

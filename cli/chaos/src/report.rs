@@ -47,7 +47,7 @@ pub struct Report {
     /// The injected faults in order.
     pub injections: Vec<FaultRecord>,
     pub counts: OutcomeCounts,
-    /// The longest period without an answer to any request that needs a quorum: its length and its end.
+    /// The length and the end of the longest period in which no request that needs a quorum was answered.
     pub longest_gap: (Span, Time),
     /// The longest time from the end of a fault until clients were answered again.
     pub longest_recovery: Span,
@@ -115,7 +115,7 @@ impl Report {
         self.injections.iter().filter(|injection| !matches!(injection.outcome, FaultOutcome::Skipped(_))).count()
     }
 
-    /// The last fault that began before the end of the longest gap between answers.
+    /// The likely cause of the longest gap between answers: the last fault that began before that gap ended.
     fn gap_cause(&self) -> Option<Fault> {
         let gap_end = self.longest_gap.1;
         self.injections.iter().rfind(|injection| injection.began_at <= gap_end).map(|injection| injection.fault)

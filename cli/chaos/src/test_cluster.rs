@@ -37,11 +37,11 @@ pub struct TestCluster {
     /// The network between the members.
     pub relay: Relay,
     pub load: Load,
-    /// Seeded by the run's seed; decides faults, targets and times.
+    /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
     pub rng: ChaCha8Rng,
     clock: Clock,
     should_stop: Arc<AtomicBool>,
-    /// A channel that never gets a message, used to sleep by receiving with a timeout.
+    /// A channel that never gets a message. Receiving from it with a timeout is a way to sleep.
     sleeper: (Sender<()>, Receiver<()>),
     /// The longest time from the end of a fault until clients got answers again.
     pub longest_recovery: Span,

@@ -13,7 +13,7 @@ use std::{
     sync::mpsc::{Receiver, channel},
 };
 
-/// The last key that is written. The clients stop when they see it.
+/// This key is written last, to mark the end of the run. The clients stop when they see it.
 const END_KEY: &[u8] = b"end";
 const TIMEOUT: Span = Span::secs(60);
 /// A shorter timeout for a run that was aborted, because the cluster may then no longer answer.
@@ -57,7 +57,7 @@ impl Watchers {
         Ok(Self { results, endpoints: endpoints.to_vec() })
     }
 
-    /// Ends the watches, and returns the changes, or a violation found in them. `write_once_keys` lists the keys
+    /// Ends the watches. Returns their changes, or an error if a check fails. `write_once_keys` lists the keys
     /// that were written exactly once, by an acknowledged put.
     pub fn finish(self, write_once_keys: &[String], is_aborted: bool) -> Result<WatchedChanges, String> {
         let timeout = if is_aborted { ABORTED_RUN_TIMEOUT } else { TIMEOUT };

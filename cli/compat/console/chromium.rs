@@ -20,7 +20,7 @@ const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 const FLAGS: &str = "--headless --no-sandbox --disable-gpu --no-first-run --no-proxy-server --no-startup-window \
                      --disable-background-networking --disable-component-update --disable-dev-shm-usage \
                      --disable-extensions --remote-debugging-pipe";
-/// A browser is slow on a busy machine.
+/// Generous, because a browser is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running Chromium. An uncaught exception or violation of the content security policy fails the test.
@@ -39,8 +39,8 @@ impl Browser {
         Self::open_in(tempfile::tempdir().unwrap(), url)
     }
 
-    /// Uses `home` as the browser's home directory. It may hold certificates, and settings in the subdirectory
-    /// `profile`.
+    /// Uses `home` as the browser's home directory. The directory may hold certificates. Its subdirectory `profile` may
+    /// hold the browser's settings.
     pub fn open_in(home: TempDir, url: &str) -> Self {
         let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
         let program = program.unwrap_or_else(|| panic!("Chromium is missing. {INSTALL_HINT}"));
@@ -125,8 +125,8 @@ impl Browser {
         self.wait(&find(selector, text));
     }
 
-    /// Clicks an element that matches `selector` and shows `text`, once a pointer can reach it. One script both checks
-    /// and clicks, because a live view could move the element between two scripts.
+    /// Clicks an element that matches `selector` and shows `text`, once it is enabled and not covered.
+    /// One script both checks and clicks, because a live view could move the element between two scripts.
     #[track_caller]
     pub fn click(&mut self, selector: &str, text: &str) {
         let click = "it => {

@@ -136,7 +136,7 @@ fn the_second_of_two_editors_sees_the_conflict() {
     browser.expect(".value", "theirs");
 
     browser.tab = first;
-    // The page behind the editor is live, but the editor keeps the revision with which it began.
+    // The page behind the editor shows the new value, but the editor keeps the revision at which it was opened.
     browser.expect(".value", "theirs");
     browser.click("dialog button", "Save");
     browser.expect("dialog del", "theirs");

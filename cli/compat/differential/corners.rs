@@ -43,8 +43,8 @@ pub fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 impl Comparison {
-    /// Starts watches on a key that stays unchanged until [`Comparison::end_idle_streams`] checks these watches.
-    /// Returns their streams, and opens new streams for the rest of the test.
+    /// Starts watches on the key `idle`, and returns their streams. Opens new streams for the rest of the test.
+    /// The key stays unchanged until [`Comparison::end_idle_streams`] checks the watches.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
         self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS_REQUEST));
         for progress_notify in [false, true] {
@@ -128,7 +128,7 @@ impl Comparison {
         self.barrier();
     }
 
-    /// Checks that exactly one of the two servers rejects `transaction`, which must be one that changes no key.
+    /// Checks that exactly one of the two servers rejects `transaction`. The transaction must not change any key.
     fn check_over_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
         let results = self.call::<TxnResponse>(TXN, transaction);
         let codes = results.map(|result| result.err().map(|error| error.code));

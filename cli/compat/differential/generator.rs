@@ -183,7 +183,7 @@ impl Generator {
         TxnRequest { compare, success: branch(self), failure: branch(self) }
     }
 
-    /// A transaction with one compare or one operation, in any branch at any depth. So that single part decides whether
+    /// A transaction with one compare or one operation, in any branch at any depth. That part alone decides whether
     /// the transaction is authorized.
     pub fn transaction_with_one_part(&mut self) -> TxnRequest {
         let request = match self.below(6) {

@@ -81,7 +81,7 @@ impl_has_header!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, C
 impl_has_header!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 impl_has_header!(AuthEnableResponse, AuthRoleGetResponse, AuthUserGetResponse);
 
-/// Replaces the cluster id, member id and term with 1 unless they are 0, so that the two servers can be compared.
+/// Replaces a nonzero cluster id, member id or term with 1, so that the headers of the two servers can be compared.
 fn normalize_identity(header: &mut Option<ResponseHeader>) {
     if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
         [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
@@ -93,7 +93,7 @@ fn all_keys() -> RangeRequest {
 }
 
 impl Comparison {
-    /// Starts both servers. They stop when the second tuple element is dropped.
+    /// Starts both servers. They stop when the returned `(Etcd, Cluster)` is dropped.
     fn start(seed: u64) -> (Self, (Etcd, Cluster)) {
         require_etcd_3_5();
         let cluster = Cluster::start(1, "");
@@ -362,7 +362,7 @@ impl Comparison {
     }
 }
 
-/// Fails unless `etcd` is the release that the list of differences describes.
+/// Fails unless the installed `etcd` has a version for which the list of differences is valid.
 fn require_etcd_3_5() {
     let version = require(tool("etcd").arg("--version"));
     let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());

@@ -63,8 +63,8 @@ impl Server {
             self.socket.write_all(&output).unwrap();
         }
         match self.socket.read(&mut self.buffer) {
-            // Port 2379 in the panic message is etcd's, so etcd may have crashed. With some seeds, such as 43, etcd
-            // exits with "range failed to find revision pair".
+            // If the panic message shows port 2379, the server is etcd, which may have crashed. With some seeds, such
+            // as 43, etcd exits with "range failed to find revision pair".
             Ok(0) => panic!("{:?} has closed the connection", self.socket.peer_addr()),
             Ok(length) => self.client.receive(&self.buffer[..length]),
             Err(error) => assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted), "{error}"),

@@ -33,9 +33,9 @@ pub struct Users {
     current: usize,
     /// The token of each user at both servers.
     tokens: Vec<[String; 2]>,
-    /// The user who has granted each lease.
+    /// For each lease, the user who created it.
     owners: BTreeMap<i64, usize>,
-    /// For each method, how many calls of users other than `root` Ios has allowed, and how many it has denied.
+    /// For each method, how many calls Ios has allowed, and how many it has denied. Calls by `root` are not counted.
     verdicts: BTreeMap<String, [usize; 2]>,
 }
 
@@ -244,8 +244,8 @@ impl Comparison {
         let range = [pb::RangeRequest { key, range_end: create.range_end.clone(), ..Default::default() }];
         let is_unreadable = is_denied(&self.servers[1].call::<pb::RangeResponse>(RANGE, &range));
         let is_denied = ios.cancel_reason.contains("permission denied");
-        assert!(is_unreadable || !is_denied, "the user may read the keys of {create:?}");
-        assert!(!is_unreadable || ios.canceled, "the user may not read the keys of {create:?}");
+        assert!(is_unreadable || !is_denied, "Ios denied a watch of keys that the user can read: {create:?}");
+        assert!(!is_unreadable || ios.canceled, "Ios allowed a watch of keys that the user cannot read: {create:?}");
         if is_denied && !etcd.canceled && create.range_end == "\0" {
             self.record_difference("a watch without an end");
         } else if ios != etcd && !is_denied && is_unreadable && is_empty_interval(&create.key, &create.range_end) {

@@ -23,7 +23,7 @@ pub const PROGRESS_REQUEST: RequestUnion = RequestUnion::ProgressRequest(WatchPr
 
 pub struct Stream {
     call: ClientCall,
-    /// Responses that create or cancel a watch.
+    /// Responses that report that a watch was created or canceled.
     control_responses: VecDeque<WatchResponse>,
     /// The events of each watch since the last barrier, and the number of responses that carried them.
     events: BTreeMap<i64, (Vec<Event>, usize)>,
@@ -106,7 +106,7 @@ impl Stream {
 }
 
 impl Comparison {
-    /// One server's next response that creates or cancels a watch.
+    /// Waits for one server's next control response, which reports that a watch was created or canceled.
     pub fn next_control(&mut self, side: usize, request: &RequestUnion) -> WatchResponse {
         let what = format!("the answer of server {side} to {request:?}");
         self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());
@@ -139,8 +139,8 @@ impl Comparison {
         self.start_revision_max = self.start_revision_max.max(start);
     }
 
-    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer. The
-    /// next barrier verifies that they did not.
+    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer; the
+    /// next barrier checks that no answer came.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));

@@ -47,7 +47,7 @@ struct Client {
     program: Vec<String>,
     url: String,
     version: &'static str,
-    /// The files of the CA certificate and, optionally, of a client certificate and its key.
+    /// File paths: the CA certificate, optionally followed by a client certificate and its key.
     certificate_files: Vec<String>,
 }
 

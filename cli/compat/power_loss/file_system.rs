@@ -1,4 +1,4 @@
-//! A model of a file system that guarantees only synced data and names.
+//! A model of a file system in which data and names are durable only after a sync.
 //!
 //! Every change belongs to one inode, and only a sync of that inode makes the change durable. Data and length belong to
 //! the file, and a name belongs to its directory. A new file also needs a sync of its own, or the file may be lost even
@@ -38,7 +38,7 @@ pub enum Effect {
     SetLength(usize),
 }
 
-/// What a power loss leaves of a change.
+/// How much of a change survives a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Survival {
     Lost,

@@ -28,13 +28,13 @@ use std::{
 const N0: NodeId = NodeId(0);
 /// The data directory. At first neither it nor its two ancestors exist.
 const DATA: &str = "var/lib/ios";
-/// With these settings, a few writes fill a segment and cause a snapshot, so files are created, reused and removed.
+/// With these settings, even a few writes fill a segment and cause a snapshot. Files get created, reused and removed.
 const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
 /// A *fact* is something that the user was told, and that must therefore survive a power loss. `DONE` is the fact that
 /// a command has exited successfully.
 const DONE: Option<&str> = Some("done");
 
-/// A one-member cluster, and a directory in which all file changes are recorded.
+/// A one-member cluster, and a directory `root`. The test records all changes to the files below `root`.
 struct Machine {
     cluster: Cluster,
     root: PathBuf,
@@ -111,8 +111,8 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
     if condition { Ok(()) } else { Err(error.to_owned()) }
 }
 
-/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy of the identity and a torn
-/// genesis file are tolerated, because the next start rewrites them.
+/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. Two problems are tolerated, because
+/// the next start rewrites the files: a torn copy of the identity, and a torn genesis file.
 fn open(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));

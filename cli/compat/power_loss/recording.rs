@@ -49,7 +49,7 @@ pub struct Recording {
     descriptors: BTreeMap<usize, Descriptor>,
     /// The facts acknowledged to the user so far, each with the position at which that happened.
     acknowledgements: Vec<(usize, String)>,
-    /// The first change that was not durable when its thread reported completion.
+    /// Describes the first change that was not yet durable when its thread reported completion.
     early_completion: Option<String>,
     /// Crash points before this position are left out.
     start: usize,
@@ -226,9 +226,9 @@ impl Recording {
     }
 
     /// The positions at which to crash: just before each sync completes, and at the end of the recording. These
-    /// suffice, because changes and acknowledgements only accumulate between two syncs. If a crash between two crash
-    /// points can leave some state, a crash at the later point can leave that state too, and at least the same facts
-    /// must survive there.
+    /// suffice, because changes and acknowledgements only accumulate between two syncs. Take any state that a crash
+    /// between two crash points can leave. A crash at the later point can leave that state too, and all facts that
+    /// were acknowledged earlier must still survive.
     fn crash_points(&self) -> BTreeSet<usize> {
         let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
         syncs.chain([self.end]).filter(|at| *at >= self.start).collect()

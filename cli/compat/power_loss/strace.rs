@@ -37,7 +37,7 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
     strace
 }
 
-/// Returns the calls in the order in which they ended. The first byte of `trace` has the position `position`.
+/// Returns the calls in the order in which they ended. Byte positions in `trace` are counted from `position`.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
     let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
     for line in trace.lines() {

@@ -67,7 +67,7 @@ impl LocalCluster {
         })
     }
 
-    /// Fails if a member has exited, unless the caller already knows that from [`MemberProcess::exit_status`].
+    /// Fails if a member has exited. An exit that [`MemberProcess::exit_status`] has already reported is ignored.
     pub fn check(&mut self) -> Result<(), LaunchError> {
         self.members.iter_mut().try_for_each(MemberProcess::check)
     }

@@ -26,7 +26,7 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
-/// The catalog of the objects with these names; `None` if there are none.
+/// The catalog of the archive objects among `names`; `None` if no name belongs to such an object.
 pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, CommandError> {
     let objects: Vec<_> = names.iter().filter_map(|name| Object::parse(name)).collect();
     let Some(&(cluster, _)) = objects.first() else { return Ok(None) };
@@ -84,7 +84,7 @@ impl Archive {
             }
             let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
             // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
-            // requested time. So the request is refused.
+            // requested time. So a request is refused if its last segment ends with such a change.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
                 && (time..end.time).contains(&moment::future())
             {
@@ -135,7 +135,7 @@ impl Archive {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;
         if history_of.is_some() {
-            // Reading the base has set `history_bytes` to the value of the archived cluster. Set it back to ours.
+            // Reading the base has set `history_bytes` to the archived cluster's value. Restore the configured value.
             backup.state.service_mut().configure(&self.configuration);
         }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);

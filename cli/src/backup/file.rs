@@ -24,7 +24,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The name of the series of backups in a folder.
+/// The file name for backups that are written to a folder. Each backup adds its date: see [`dated_path`].
 pub const FOLDER_SERIES: &str = "ios.backup";
 /// The size of one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
@@ -75,7 +75,7 @@ fn name_parts(path: &Path) -> (String, String) {
     (stem, suffix)
 }
 
-/// Whether `name` is the name of a backup in the series of `path`.
+/// Whether `name` has the form that [`dated_path`] gives to the file name of `path`.
 pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
     let (stem, suffix) = name_parts(path);
     let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&suffix));
@@ -116,7 +116,7 @@ pub struct Backup {
     pub configuration: ConfigurationDraft,
 }
 
-/// What the store in a backup holds. Expired leases and their keys are excluded.
+/// The numbers of keys and leases in a backup. Expired leases and their keys are excluded.
 #[derive(Default)]
 pub struct Contents {
     pub keys: usize,

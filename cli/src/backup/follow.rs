@@ -129,7 +129,7 @@ fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Cat
         let why = format!("{folder} holds the archive of the cluster {}, and this is {cluster}", catalog.cluster);
         return Err(CommandError::new(Exit::Usage, why + ". A restored cluster needs a new path too"));
     }
-    // A follower need not have the right to read objects, so an unreadable base is no error.
+    // A follower may lack the permission to read objects, so an unreadable base is not an error.
     let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
     if arguments.recipient.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
         let why = format!("{folder} holds an encrypted archive. Specify --recipient, or follow into a new path");
@@ -200,8 +200,8 @@ impl Worker {
         Ok(done)
     }
 
-    /// Sends a request, and connects first if necessary. A client stays with the first cluster that answers it, so the
-    /// cluster's id is checked only after the first reply.
+    /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
+    /// first reply. That is enough, because a client stays with the first cluster that answers it.
     fn ask(&self, connection: &mut Option<Connection>, request: BackupRequest) -> Result<Bytes, CommandError> {
         if let Some(connection) = connection {
             return ask(connection, request);

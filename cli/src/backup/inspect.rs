@@ -73,8 +73,8 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), C
     }
 }
 
-/// The catalog of the undamaged objects. If `ios backup --follow` prunes an object before it is read, that is no error,
-/// and the object is left out.
+/// The catalog of the undamaged objects. `ios backup --follow` may delete an old object before this function reads it.
+/// That is not an error; the object is left out.
 fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, CommandError> {
     let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();

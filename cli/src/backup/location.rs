@@ -1,4 +1,4 @@
-//! Where backups are kept: a path of this machine, or one in S3.
+//! Where backups are kept: a local path, or a path in S3.
 
 use super::s3::{S3Path, SCHEME};
 use crate::exit::{CommandError, Exit};
@@ -65,7 +65,7 @@ impl Location {
         move |error| CommandError::system(&format!("{action} {self}"), error)
     }
 
-    /// Makes a missing directory, but not a missing parent, which may mean that a volume is not mounted.
+    /// Creates the directory if it is missing. Fails if its parent is missing too: a volume may not be mounted.
     pub fn make_folder(&self) -> Result<(), CommandError> {
         match self {
             Self::Local(path) if !path.is_dir() => {
@@ -98,7 +98,7 @@ impl Location {
         })
     }
 
-    /// Succeeds if the file is gone already.
+    /// Deletes the file. A missing file is not an error.
     pub fn delete(&self) -> Result<(), CommandError> {
         let result = match self {
             Self::Local(path) => fs::remove_file(path),

@@ -61,7 +61,7 @@ use target::{Target, Writer, remove_abandoned};
 
 /// Delay before the members are queried again.
 const RETRY_DELAY: Span = Span::millis(100);
-/// Maximum throttling delay after a block. It is short, because a member retains its snapshot only while the client
+/// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
 /// keeps reading.
 const THROTTLE_MAX: Span = Span::millis(50);
 /// Retry delay after a failed backup in a series, capped by the interval of the series.
@@ -180,8 +180,8 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
 #[derive(Clone, Copy)]
 enum Destination<'a> {
     Plain(&'a Target),
-    /// A new base in this folder, which holds the archive of this cluster. The name of a base contains its [`Point`],
-    /// so the name is known only after the copy has begun.
+    /// A new base in an archive. The fields are the archive's folder and the cluster that it belongs to. The name of a
+    /// base contains its [`Point`], so the name is known only after the copy has begun.
     Base(&'a Location, ClusterId),
 }
 
@@ -285,8 +285,8 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// Copies the snapshot of `source`. The first attempt takes the writer from `unused_writer`. Retries open
-/// the target again.
+/// Copies the snapshot of `source`. Takes the already open writer from `unused_writer`, if there is one. Otherwise
+/// opens the target.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,

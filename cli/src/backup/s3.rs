@@ -27,9 +27,9 @@ pub const SCHEME: &str = "s3://";
 const PART_BYTES: usize = 5 << 20;
 /// A request fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// A request is repeated after each of these delays, if the network or the server has failed.
+/// The delays before the first and the second retry, after a failure of the network or the server.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
-/// How long a signed request is valid. So the clock of this machine may be behind the server's by at most this much.
+/// How long a signed request is valid. Requests fail if this machine's clock lags the server's by more than this.
 const SIGNATURE_TTL: Duration = Duration::from_secs(900);
 
 /// Either the object `key`, or the folder of all objects whose keys begin with `key` and a slash.
@@ -135,8 +135,8 @@ impl S3Path {
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
-        // Such a path may be normalized in the URL of an object, but not in the prefix of a listing. The listing would
-        // then miss the object.
+        // Empty parts, `.` and `..` may be normalized away in the URL of an object, but stay in the prefix of a
+        // listing. The listing would then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
             let why = format!("{SCHEME}{text}: no part of the path may be empty, `.` or `..`");
             return Err(CommandError::new(Exit::Usage, why));
@@ -229,12 +229,12 @@ impl Upload {
         let action = client.bucket.upload_part(Some(&client.credentials), key, number, id);
         let response = client.send(&action, &self.buffer[..length])?;
         let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok());
-        self.etags.push(etag.ok_or_else(|| io::Error::other("S3 gives a part no ETag"))?.to_owned());
+        self.etags.push(etag.ok_or_else(|| io::Error::other("S3 returned no ETag for an uploaded part"))?.to_owned());
         self.buffer.drain(..length);
         Ok(())
     }
 
-    /// Returns the length of the object.
+    /// Completes the upload, and returns the length of the object.
     pub fn finish(mut self) -> io::Result<u64> {
         let S3Path { client, key } = &self.path.clone();
         let Some(id) = self.id.clone() else {

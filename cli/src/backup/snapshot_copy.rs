@@ -49,8 +49,8 @@ impl SnapshotCopy {
         &self.snapshot
     }
 
-    /// The next block, or `None` after the last one. The checksum is verified only then, so the caller must read until
-    /// `None`.
+    /// The next block, or `None` after the last one. Only the call that would return `None` verifies the checksum, so
+    /// the caller must read to the end.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         let seal = self.snapshot.seal;
         if self.received_blocks == seal.blocks() {

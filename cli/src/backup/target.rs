@@ -41,8 +41,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Classifies a path. Fails if a backup must not overwrite it. Also removes the `.part` files that killed backups
-    /// have left for this path.
+    /// Classifies a path. Fails if the path names something that a backup must not overwrite. Also removes the `.part`
+    /// files that were left behind when earlier backups to this path were killed.
     pub fn of(path: &Path) -> Result<Self, CommandError> {
         if let Location::S3(object) = Location::of(path)? {
             return Ok(Self::Object(object));
@@ -85,7 +85,7 @@ impl Target {
         matches!(self, Self::Stream(_) | Self::Stdout)
     }
 
-    /// Prints text for the user, without mixing it into the backup.
+    /// Prints text for the user: to standard output, or to standard error if the backup goes to standard output.
     pub fn print(&self, text: &str) -> Result<(), CommandError> {
         if matches!(self, Self::Stdout) {
             notice(text);
@@ -265,8 +265,8 @@ impl FileWriter {
     }
 }
 
-/// Removes the `.part` files that killed processes left behind while writing `path` or a backup of its series. The file
-/// of a running backup is kept, because the backup holds a lock on it.
+/// Removes the `.part` files of processes that were killed while writing `path` or another backup of the same series.
+/// The file of a running backup is kept, because the backup holds a lock on it.
 pub fn remove_abandoned(path: &Path) {
     remove_unlocked_parts(directory_of(path), |name| {
         path.file_name() == Some(name.as_ref()) || is_in_series(path, name)

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-/// Timeout for asking a member for the addresses of the others.
+/// The timeout of the request that fetches all members' addresses from one member.
 const QUERY_TIMEOUT: Span = Span::millis(500);
 /// One tick of `/proc/PID/stat`: 10 ms on all common architectures.
 const TICK: Span = Span::millis(10);

@@ -1,4 +1,4 @@
-//! CSV files with the results of `ios bench`, in the format of the Go prototype, so that its scripts can read them.
+//! CSV files with the results of `ios bench`, in the format that the scripts of the Go prototype read.
 //!
 //! - `latency.csv`, without a header row: `start_unix_ns,request_id,latency_ns,tries,readonly`, a line per successful
 //!   request.

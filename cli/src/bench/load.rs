@@ -1,16 +1,16 @@
 //! The load generator: one thread that simulates many clients over shared connections.
 //!
-//! *Closed loop.* Each client sends a request, waits for the answer, waits for the interval, and starts again. So a
-//! slow server gets fewer requests.
+//! *Closed loop.* Each client sends a request, waits for the answer, pauses for the configured interval, and starts
+//! again. So a slow server gets fewer requests.
 //!
 //! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, the
 //! request waits. Latency counts from the due time, so it includes this wait. A one-second server stall thus shows in
 //! every request due in that second, not only in the few that were in flight: there is no coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
-//! Throughput counts requests that succeed within the window. If the window has a fixed duration, these include
-//! requests that were due during the warm-up. Those make up for the requests that are due in the window but succeed
-//! after its end.
+//! Throughput counts requests that succeed within the window. If the window has a fixed duration, throughput also
+//! counts requests that were due during the warm-up and succeed in the window. They make up for the requests that are
+//! due in the window but succeed after its end.
 
 use super::{
     cpu::{CpuTime, Servers},

@@ -1,4 +1,4 @@
-//! `ios bench disk` and `ios bench put`: the latency of single synced writes, and of single puts compared with them.
+//! `ios bench disk` measures the latency of single synced writes. `ios bench put` compares single puts with them.
 
 use super::{
     arguments::{BenchDisk, BenchPut},

@@ -133,7 +133,7 @@ pub fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
     columns(&heading, &rows)
 }
 
-/// The percentiles of one histogram in nanoseconds.
+/// The count, the mean and the percentiles of one histogram. Times are in nanoseconds.
 pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
     let mut row = json!({"name": name, "count": times.len(), "mean_ns": times.mean() as u64});
     for (label, quantile) in QUANTILES {

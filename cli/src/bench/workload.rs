@@ -113,7 +113,7 @@ impl Workload {
     }
 }
 
-/// The prefix of all keys, truncated if the keys are short. It separates benchmark keys from application keys.
+/// The prefix that separates benchmark keys from application keys. It is truncated if the keys are too short for it.
 const PREFIX: &[u8] = b"bench/";
 /// The number of distinct values. Each value is a slice of the same random bytes, starting at a different offset.
 const VALUE_OFFSETS: usize = 4096;

@@ -32,7 +32,7 @@ use std::{
 /// The names of the two CAs: one for clients and client ports, and one for peer links.
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
-/// Both files have one line `SERIAL AUTHORITY NAME` per certificate.
+/// The lists of issued and of revoked certificates. Each has one line `SERIAL AUTHORITY NAME` per certificate.
 const ISSUED: &str = "authority/issued";
 const REVOKED: &str = "authority/revoked";
 /// The lifetime of a CA, which is also the maximum lifetime of a certificate.
@@ -41,7 +41,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Certificates are backdated by this much, to tolerate clock skew.
 const BACKDATING: Duration = Duration::from_secs(3600);
 
-/// The table `[tls]` for the files in `directory`.
+/// The `[tls]` section of a configuration file, with the paths of the certificates and keys in `directory`.
 pub fn tls_table(directory: &Path) -> String {
     let files = [
         ("certificate", "n{id}/member.crt"),
@@ -145,7 +145,7 @@ impl Authority {
         Ok(lines_to_revoke.len())
     }
 
-    /// Writes the list of revoked certificates, and a signed revocation list for each authority.
+    /// Writes `lines` to the file [`REVOKED`]. Also writes them to `trust/revoked.crl`, as one signed CRL per CA.
     fn write_revoked(&self, lines: &str) -> Result<(), CommandError> {
         let (now, mut lists) = (date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()), String::new());
         for ca in [CLIENT_CA, PEER_CA] {

@@ -33,8 +33,8 @@ use std::{
 
 /// The guard wakes at least this often, to notice a deadline that passed while the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
-/// Processes that outlive the command get this long to exit on their own, capped by the grace period. For example,
-/// `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
+/// Processes that outlive the command get this long to exit on their own, but no longer than the grace period. Some
+/// need the time: `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
 /// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
 const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
@@ -50,7 +50,7 @@ struct Guard {
     was_interrupted: bool,
     /// When SIGTERM was last sent.
     sigterm_sent_at: Option<Time>,
-    /// When SIGKILL is due after a stop request. Extending `deadline` does not postpone this time.
+    /// Set by a stop request: the time at which SIGKILL is due. Extending `deadline` does not postpone this time.
     stop_deadline: Option<Time>,
 }
 
@@ -72,8 +72,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     tree::adopt_orphans()?;
     // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. A group of its own would break a command of the form
-    // `setsid PROGRAM`: as a group leader, `setsid` forks and exits at once.
+    // The command stays in the guard's process group. In a new group the command would be the group leader. That would
+    // break a command of the form `setsid PROGRAM`: as a group leader, `setsid` forks and exits at once.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;

@@ -86,7 +86,7 @@ pub struct Policy {
     pub allows_daemons: bool,
 }
 
-/// When the command and its descendants get SIGTERM and SIGKILL, unless the deadline is extended before then.
+/// The times at which the command and its descendants get SIGTERM and SIGKILL, unless the deadline is extended.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Deadline {
     pub terminate_at: Time,
@@ -173,7 +173,8 @@ impl Launcher {
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);
         }
-        // This process may have inherited children from a shell through `exec`. They do not belong to the command.
+        // If a shell started this process with `exec`, the shell's children are now children of this process. They do
+        // not belong to the command, so they are spared.
         let spared = (!self.policy.allows_daemons).then(|| tree::descendants(&[]));
         let pid = Pid::from_child(&guard.spawn().map_err(to_error)?);
         let supervise = move || supervise_guard(pid, event_socket, spared.as_deref(), notify);

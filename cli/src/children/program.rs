@@ -15,7 +15,7 @@ use std::{
     process::{self, Command},
 };
 
-/// The file that this process was started from, even after it was replaced or deleted.
+/// Refers to this process's executable, even after that file has been replaced or deleted.
 const SELF_EXE: &str = "/proc/self/exe";
 /// Where `execvp` looks if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
@@ -54,8 +54,8 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Without this early check, a standby that waits for a lock would find out only at
-/// failover.
+/// Fails if a program cannot be run. Without this early check, a standby process that waits for a lock would notice the
+/// problem only when it gets the lock.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],

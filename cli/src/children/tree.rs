@@ -8,7 +8,7 @@ use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 
-/// A process that still exists this long after SIGKILL is reported.
+/// If a process still exists this long after the first SIGKILL, it is reported as a survivor.
 const KILL_TIMEOUT: Span = Span::secs(2);
 /// The pause between two rounds of SIGKILL.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
@@ -45,7 +45,7 @@ pub fn check() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Makes this process a subreaper, on systems that have them.
+/// Makes this process a subreaper, if the operating system supports that.
 pub fn adopt_orphans() -> Result<(), CommandError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
@@ -86,7 +86,7 @@ pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, re
         if let Some(report) = report.take_if(|_| report_at <= clock.now()) {
             report(describe(&processes));
         }
-        #[expect(clippy::disallowed_methods, reason = "only a child announces its end, other descendants do not")]
+        #[expect(clippy::disallowed_methods, reason = "SIGCHLD covers only children, so descendants are polled")]
         thread::sleep(if report.is_some() { KILL_INTERVAL } else { SURVIVOR_INTERVAL });
     }
 }

@@ -18,8 +18,8 @@ pub enum ClaimCommand {
     Lock {
         /// Name of the lock
         name: OsString,
-        /// Skip the command, with exit code 3, if a run on any host has begun within this time and has succeeded. The
-        /// period ends a tenth early, at most 10 minutes, so that the next start by cron is not skipped
+        /// Skip the command, with exit code 3, if a successful run on any host began within this period. The period is
+        /// shortened by 10%, but by at most 10 minutes, so that the next start by cron is not skipped
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         once_per: Option<Span>,
         #[command(flatten)]
@@ -67,7 +67,7 @@ pub enum ClaimCommand {
     },
     /// Keep a key in the store while a command runs
     ///
-    /// The command starts when the key is written, and the key is deleted when the command ends. During an outage the
+    /// The command starts after the key is written, and the key is deleted when the command ends. During an outage the
     /// command keeps running. An expired or deleted key is written again. If a restored cluster replaces
     /// this one, the command is stopped, and the exit code is 6.
     #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
@@ -76,7 +76,7 @@ pub enum ClaimCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct Register {
-    /// Key to write. It must not exist without a lease
+    /// Key to write. An existing key is overwritten only if it has a lease
     pub key: OsString,
     /// Value to write
     pub value: OsString,

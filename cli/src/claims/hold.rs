@@ -26,7 +26,7 @@ const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
 const REVOKED_GRACE: Span = Span::millis(250);
-/// Killing takes time, so SIGKILL precedes the lease's expiry by TTL / 20, but by at most this much.
+/// Killing takes time, so SIGKILL is sent TTL / 20 before the lease expires. This is the upper limit of that margin.
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
@@ -123,8 +123,8 @@ impl Holder<'_> {
         Deadline { terminate_at: holding.until - Span(ttl / 3), kill_at }
     }
 
-    /// Waits until the claim is held and has enough time left to start the command. The inner error is the number of a
-    /// stop signal that arrived first.
+    /// Waits until the claim is held and its lease has enough time left to start the command. If a stop signal arrives
+    /// first, returns `Ok(Err(signal))`.
     fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
         let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -159,8 +159,8 @@ impl Holder<'_> {
     fn handle_report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
             Report::Waiting { predecessor } => {
-                // With `--try` or `--conflict-exit-code` nothing is printed, because cron mails any output, even if
-                // nothing is wrong.
+                // With `--try` or `--conflict-exit-code` nothing is printed, because cron mails any output, and waiting
+                // is not an error.
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
                 }

@@ -45,7 +45,7 @@ fn age(participant: &Participant<'_>, now: UnixTime) -> Option<Span> {
     (participant.since != UnixTime::UNKNOWN).then(|| now.since(participant.since))
 }
 
-/// The two largest units, such as `3h5m`.
+/// Formats an age in its two largest units, such as `3h5m`.
 fn format_age(age: Span) -> String {
     match age.0 / Span::secs(1).0 {
         seconds @ 0..60 => format!("{seconds}s"),

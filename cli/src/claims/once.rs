@@ -15,7 +15,7 @@ use iosdb_core::Span;
 /// The key prefix for records of successful runs. It is outside the lock's prefix `NAME/`, where every key counts as a
 /// holder.
 const PREFIX: &[u8] = b".ios/once-per/";
-/// A period ends early by 10% of its length, but by at most this much.
+/// A period's lease is 10% shorter than the period (see [`ttl`]). This constant is the maximum difference.
 const TOLERANCE_MAX: Span = Span::secs(600);
 
 /// A period in which the command has not succeeded yet.
@@ -28,7 +28,7 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
-        // A record can outlive this period if it was written with a longer `--once-per`, so its age is checked too.
+        // A run with a longer `--once-per` leaves a record that outlives this period. So the record's age matters too.
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {

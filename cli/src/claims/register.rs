@@ -139,14 +139,14 @@ impl Registration<'_> {
         };
         let key = self.key.escape_ascii();
         // The first write with a new lease overwrites the key, which may be left over from a crashed run. Later
-        // renewals leave another client's value alone. Otherwise two registrations would overwrite each other forever.
+        // renewals do not overwrite another client's value, or two registrations would overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {
             let overwritten = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
             return if entry.lease == lease { Ok(false) } else { Err(overwritten()) };
         }
-        // Writes the key, unless it exists without a lease.
+        // The comparisons succeed if the key exists without a lease. The key is written only if they fail.
         let write = Transaction::new()
             .when(Compare::present(self.key))
             .when(Compare::lease(self.key, Relation::Equal, LeaseId::NONE))

@@ -21,7 +21,8 @@ impl From<StoreError> for CommandError {
     }
 }
 
-/// Fails if the client's cluster was replaced by another one. Without this check, the client would wait forever.
+/// Fails if a different cluster now answers at the client's addresses. Without this check, the client would wait
+/// forever for the original cluster.
 pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     // Any key will do: the read only tests whether the original cluster still answers at another address.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {

@@ -67,7 +67,7 @@ impl MemberConfig {
         self.listen.peer.as_ref().unwrap_or(&self.peer)
     }
 
-    /// The listen addresses that serve all requests of clients.
+    /// The listen addresses for `client`, `http` and `etcd`. Each of them serves every kind of client request.
     pub fn client_listen_addresses(&self) -> impl Iterator<Item = &String> {
         [self.client_listen_address()].into_iter().chain(self.http_listen_address()).chain(self.etcd_listen_address())
     }

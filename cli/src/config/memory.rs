@@ -22,7 +22,7 @@ impl ClusterFile {
         (self.memory_budget() - PROGRAM_BYTES) / 3 * 2
     }
 
-    /// The budget divided by `divisor`, but at most `default`.
+    /// The whole memory budget divided by `divisor`, but at most `default`.
     fn share(&self, divisor: u64, default: usize) -> usize {
         (self.memory_budget() / divisor).min(default as u64) as usize
     }

@@ -45,9 +45,10 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
-    /// The memory budget in bytes. `None` means half of the memory limit.
+    /// The memory budget in bytes. `None` means half of the container's or machine's memory.
     pub memory: Option<u64>,
-    /// This and `clients_memory` override the values in `limits`. `None` derives the value from the memory budget.
+    /// `clients_max` and `clients_memory` override the values in `limits`. `None` means that the value is derived from
+    /// the memory budget.
     pub clients_max: Option<usize>,
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.
@@ -57,7 +58,7 @@ pub struct ClusterFile {
     pub tls: TlsTable,
     pub etcd_version: Version,
     pub replace: Replace,
-    /// With [`Replace::Auto`], how long the old disk must be silent before a new disk takes its vote.
+    /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
     pub replace_after: Span,
 }
 

@@ -1,4 +1,4 @@
-//! The next step for each of the [conditions](iosdb_server::conditions) that a member detects locally.
+//! Advice to the operator for each of the [conditions](iosdb_server::conditions) that a member detects locally.
 
 use super::{
     Subject,

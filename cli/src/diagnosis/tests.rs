@@ -175,7 +175,7 @@ fn missing_member_during_bootstrap_is_advised_to_init() {
 #[test]
 fn foreign_cluster_at_a_member_address_gets_stop_and_start_commands() {
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
-    // Member 0 still knows how the rightful member at the address of member 1 was launched.
+    // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
     let expected_launch = members[1].start.clone().unwrap().launch;
     members[0].answer.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
@@ -228,7 +228,7 @@ fn clock_skew_is_measured_against_the_median() {
 }
 
 #[test]
-fn a_member_on_a_loopback_address_is_the_cause_of_its_missing_links() {
+fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
     let loopback = |report: &mut Report| report.host.loopback = Some("127.0.1.1:8090".to_owned());
     check(false, "listen_peer = \"0.0.0.0:8090\"", loopback);
     check(true, "on 127.0.1.1:8090, a loopback address", |report| {

@@ -1,4 +1,4 @@
-//! `--archive`: instead of asking the cluster, the command rebuilds a state from an archive in memory, and reads that.
+//! `--archive`: the command does not ask the cluster. It replays an archive into an in-memory store, and reads that.
 
 use super::{
     arguments::{FromArchive, History, KvCommand},
@@ -132,7 +132,7 @@ impl Search<'_> {
     }
 
     /// Prints the changes after `base`, and returns their size in bytes. A replay may compact its older changes to save
-    /// memory. In that case the replay is repeated, and stops before the oldest change that it kept last time.
+    /// memory. In that case another replay prints those changes: it stops before the oldest change already printed.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
         let (after, mut bytes, mut needs_older) = (self.after, 0, true);
         while needs_older && self.query.limit > 0 {
@@ -142,8 +142,8 @@ impl Search<'_> {
             needs_older = oldest > base.revision;
             let first = match needs_older {
                 true => oldest,
-                // A base also records the last write of each key. No segment has the writes before the first base, so
-                // the query includes them here.
+                // A base also records the last write of each key. Writes before the first base are in no segment, so
+                // the query starts at revision 0 to get them from that base.
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };

@@ -58,8 +58,8 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
         )
     })?;
     print_number(global, "deleted", prefix, deleted, revision)?;
-    // A large deletion can overflow the history, so that its own first revisions are compacted and cannot be undone. A
-    // read at the first revision detects that.
+    // A large deletion can exceed the size limit of the history. The first revisions of the deletion are then compacted
+    // and cannot be undone. A read at the first of these revisions detects that case.
     let probe = Range { at: revisions[0], part: Part::Keys, ..Range::new(Keys::One(prefix)) };
     if revisions.len() > 1
         && let Ok(answer) = connection.ask(Access::Read, encode_list(&[Operation::Range(probe)]).into())

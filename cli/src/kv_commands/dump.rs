@@ -35,7 +35,7 @@ use std::{
 /// help text of `ios import` quotes this number.
 const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
-/// is safe, because the limit of a request has room for this size plus the largest key and value.
+/// is safe, because a member accepts requests of this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
 /// The lowest `max_request_bytes` that a member can have.
 const VALUE_LIMIT_MIN: usize = 1 << 10;
@@ -446,8 +446,8 @@ impl Import<'_> {
         Ok(answer)
     }
 
-    /// Each lease in the file is replaced by a new lease. Grants or refreshes the new leases for these entries, so that
-    /// they have their full TTL.
+    /// Grants or refreshes the leases that these entries need, so that each has its full TTL. The import uses a new
+    /// lease in place of each lease in the file.
     fn renew_leases(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (file_leases, store_leases): (Vec<LeaseId>, Vec<LeaseId>) =

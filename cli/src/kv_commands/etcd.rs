@@ -1,8 +1,8 @@
 //! `ios import --etcd`: copies a running etcd to Ios, and follows its changes until the clients can switch.
 //!
 //! The import writes to Ios in two ways, and either one alone would give the right result:
-//! - *Copying* compares Ios key by key with one revision of etcd, and writes the differences. If Ios is empty, that is
-//!   everything. A final copy confirms that nothing differs.
+//! - *Copying* compares Ios key by key with one revision of etcd, and writes the differences. If Ios is empty, every
+//!   key is written. A final copy confirms that nothing differs.
 //! - *Following* writes the changes of a watch as they arrive, which leaves little work for the final copy.
 //!
 //! If the watch misses changes because of a compaction or a broken connection, the import copies again to find them.
@@ -53,7 +53,7 @@ use std::{
 
 /// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
-/// Maximum bytes per write when batching changes or the keys of the initial copy. Every member accepts this size,
+/// Copied keys and watched changes are batched into writes of up to this many bytes. Every member accepts this size,
 /// whatever its `max_request_bytes`.
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
@@ -216,7 +216,7 @@ impl Import<'_> {
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let raised = self.ask(Access::Write, request(&[Operation::RaiseRevision { revision }]))?;
-        // If the compaction is refused, that is ignored: this revision might be compacted already.
+        // Ignore a refusal of the compaction: this revision might be compacted already.
         self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
     }
 
@@ -363,8 +363,8 @@ impl Import<'_> {
 
     // ---- Leases.
 
-    /// Grants or refreshes in Ios every lease that exists in etcd. A lease that has ended in etcd has no keys any more,
-    /// and is left to expire in Ios.
+    /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has ended in etcd has no keys
+    /// any more, and is left to expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());
@@ -464,8 +464,8 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |entry| entry.mod_revision)
 }
 
-/// The error for a batch that the member refuses as too large. The message names the key that, with its value, takes
-/// the most bytes.
+/// The error for a batch that the member refuses as too large. The message names the key of the largest key-value
+/// pair.
 fn too_large(batch: &[u8], refusal: &CommandError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),

@@ -26,7 +26,7 @@ pub(super) struct End {
     oldest: Revision,
     /// Whether the cluster records the times and authors of changes.
     has_times: bool,
-    /// Whether the query's limit ended the reading, so that more changes may follow.
+    /// Whether reading stopped at the query's limit. If so, there may be more changes.
     is_limited: bool,
 }
 

@@ -13,8 +13,8 @@ use iosdb_net::clock::{Clock, until};
 use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
 use serde_json::Value;
 
-/// The retry delay after a failed refresh. It is short, because most failures are timeouts, and the lease may expire
-/// soon.
+/// The retry delay after a failed refresh. It is short, because most failures are timeouts. After a timeout, little of
+/// the lease's time may remain.
 const RETRY_DELAY: Span = Span::millis(100);
 
 pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
@@ -117,7 +117,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
     Ok(ttl)
 }
 
-/// Refreshes a lease until it ends. Retries while the cluster is unreachable.
+/// Refreshes a lease repeatedly, as long as it exists. Retries while the cluster is unreachable.
 fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_with_signal(signal))?;
     let mut clock = Clock::default();

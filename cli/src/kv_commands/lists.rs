@@ -101,7 +101,7 @@ pub fn count(
     Ok(Exit::Ok)
 }
 
-/// Deletes keys with as many requests as it takes. `on_deleted` is called after each request, with the number of
+/// Deletes `keys`, in several requests if necessary. `on_deleted` is called after each request, with the number of
 /// deleted keys and the revision.
 pub(super) fn delete_keys(
     connection: &mut Connection,

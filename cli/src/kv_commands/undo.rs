@@ -63,7 +63,7 @@ pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) 
     revert_from(connection, global, arguments, None, at)
 }
 
-/// Reverts to revision `at` of `source`, or of the cluster itself.
+/// Reverts to revision `at` of `source`. If `source` is `None`, `at` is a revision of the cluster itself.
 fn revert_from(
     connection: &mut Connection,
     global: &Global,

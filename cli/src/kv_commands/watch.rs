@@ -1,4 +1,4 @@
-//! `ios watch`: prints changes as they happen, or runs a command after them.
+//! `ios watch`: prints changes as they happen, or runs a command when keys change.
 
 use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata};
 use crate::{

@@ -14,12 +14,12 @@ use iosdb_server::{DirectoryError, ServerError};
 /// The timeout of each status request during the search for a running member.
 const STATUS_TIMEOUT: Span = Span::millis(250);
 
-/// The remaining contents of a member's data directory.
+/// What is still in the data directory of the member whose disk is to be replaced.
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,
-    /// The directory has files, but the member cannot vote with them. The advice moves them aside, because they could
-    /// help to find the cause.
+    /// The directory has files, but the member cannot vote with them. The advised command moves them aside instead of
+    /// deleting them, because they could help to find the cause.
     Files,
 }
 
@@ -56,7 +56,7 @@ fn is_beyond_repair(error: &OpenError) -> bool {
     }
 }
 
-/// Whether a member wrote the file `name`, which was found in a directory that has no identity file.
+/// Whether `name` is the path of a file that members write. The file was found in a directory without an identity file.
 fn is_member_file(name: &str) -> bool {
     name.starts_with("log/") || name.starts_with("snap/")
 }

@@ -24,8 +24,8 @@ pub enum Observation {
 }
 
 impl Observation {
-    /// `own` is the status of the new disk. `all` holds the statuses of the members that answered. Of these, the new
-    /// disk's own status and statuses from other clusters are ignored.
+    /// `own` is the status of the new disk. `all` holds the statuses of the members that answered. A status in `all`
+    /// is ignored if it has the same member id as `own`, or comes from another cluster.
     pub fn of<'a>(own: &Status, all: impl Iterator<Item = &'a Status>, quorums: &QuorumSystem) -> Self {
         let mut voters = NodeSet::EMPTY;
         for other in all.filter(|other| other.node != own.node && other.cluster == own.cluster) {

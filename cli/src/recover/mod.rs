@@ -103,7 +103,7 @@ fn unreadable(path: &Path, error: JournalError) -> CommandError {
     CommandError::new(Exit::Disk, format!("{}: {error}", path.display()))
 }
 
-/// The `ios recover build` command line, with absolute paths where they can be printed.
+/// The `ios recover build` command line, with each path made absolute if possible.
 fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     let disks: Vec<String> = disks.iter().map(|disk| text(disk)).collect();
@@ -255,7 +255,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// The error for possible data loss. Nothing is written until the operator has listed every member whose disk is lost.
+/// The error for possible data loss. `build` goes on only with `--accept-loss`, and with each missing member in
+/// `--dead`.
 fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(

@@ -13,7 +13,7 @@ use rustyline::{
 };
 use std::{cell::RefCell, collections::BTreeSet};
 
-/// The maximum number of keys in one request. A completion also stops sending requests once it has this many
+/// The maximum number of keys that one request asks for. A completion also stops sending requests once it has this many
 /// candidates.
 const KEYS_MAX: u32 = 100;
 /// The maximum number of requests for one completion. If a page of keys ends inside a folder, the next request skips

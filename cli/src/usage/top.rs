@@ -19,7 +19,8 @@ const TRAFFIC_HEADING: [&str; 7] = ["REQ/S", "WRITE/S", "ERR/S", "IN/S", "OUT/S"
 /// The number of terminal lines that the live display reserves for its title, headings and other text around the rows.
 const FRAME_LINES: usize = 8;
 
-/// If `interval` is set and stdout is a terminal, keeps redrawing the tables. Otherwise, and in JSON, prints once.
+/// Keeps redrawing the tables if `interval` is set, stdout is a terminal and the format is not JSON. Otherwise prints
+/// once.
 pub fn run(global: &Global, interval: Option<Span>, rows_max: usize) -> Result<Exit, CommandError> {
     let mut surveyor = Surveyor::new(global)?;
     let top: TopResponse = surveyor.ask(Topic::Top)?;

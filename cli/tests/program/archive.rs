@@ -142,7 +142,7 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
 }
 
 #[test]
-fn a_backup_with_a_later_date_is_used_only_if_its_state_is_no_older() {
+fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
     let (cluster, archive) = start("");
     let (follower, backup) = (archive.follow(&cluster, FLUSH_OFTEN), "backup TARGET/ios-21000101T000000Z.backup");
     archive.expect(&cluster, backup, 0, "revision 2");

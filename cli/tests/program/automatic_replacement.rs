@@ -58,7 +58,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
 }
 
 #[test]
-fn replacement_resumes_after_a_restart_only_with_a_quorum() {
+fn restarted_replacement_waits_for_a_quorum() {
     let mut cluster = Cluster::start(3, AUTO);
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower(&mut cluster);

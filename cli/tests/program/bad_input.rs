@@ -235,7 +235,8 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Acts as a member for two connections, but answers only `Body::Members`. Returns the number of unanswered requests.
+/// Pretends to be a member, and accepts two connections. Answers only `Body::Members`, and returns the number of other
+/// requests.
 fn answer_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(addresses.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });

@@ -80,8 +80,8 @@ fn read_ratio_and_read_mode_match_the_options() {
         let (gets, puts) = (count(&run, "get"), count(&run, "put"));
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
-    // The member refuses participant reads, which shows that the benchmark sends the read mode. Refused reads do not
-    // count as throughput.
+    // The member is configured to refuse participant reads, so refusals prove that the benchmark sends the read mode.
+    // Refused reads do not count as throughput.
     let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
     let (refused, done) = (run["not_done"].as_u64().unwrap(), run["done"].as_u64().unwrap());
     assert!(refused > 400 && refused + done == 1000 && run["unknown"] == 0, "{run}");

@@ -139,7 +139,7 @@ fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
 
 #[test]
 fn unrunnable_command_fails_before_waiting_for_the_lock() {
-    // No member is running, so if `ios` started to wait for the lock, it would never end.
+    // No member is running, so if `ios` started to wait for the lock, it would wait forever.
     let cluster = Cluster::prepare(1, "");
     let root = cluster.root.path();
     fs::write(root.join("plain"), "").unwrap();

@@ -56,7 +56,8 @@ impl Drop for RunningCommand {
     }
 }
 
-/// A command that runs in the cluster's directory. `--config` follows the first argument, so it precedes any `--`.
+/// A command that runs in the cluster's directory. `--config` is inserted right after the first argument, because it
+/// must come before any `--`.
 pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = cluster.command(&arguments[..1]);
     command.args(&arguments[1..]).current_dir(cluster.root.path());

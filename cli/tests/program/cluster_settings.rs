@@ -101,7 +101,7 @@ fn stale_identity_file_prevents_the_start() {
     assert!(why.contains("--replace"), "{why}");
 }
 
-/// A proxy in front of `member`. It drops the first `ChangeMembers` request, and closes the connection that carried it.
+/// Runs a proxy in front of `member`. The proxy drops the first `ChangeMembers` request, and closes its connection.
 fn lose_first_change(listener: &TcpListener, member: SocketAddr) {
     let mut has_lost_one = false;
     for mut client in listener.incoming().map(Result::unwrap) {

@@ -64,8 +64,8 @@ fn doctor_advice_heals_a_hung_member() {
     let mut advised = AdvisedCluster::new();
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);
-    // `ios health` must not spend its whole timeout on the hung member. If it had no time left for a commit, it would
-    // report the other members as unhealthy.
+    // `ios health` must not spend its whole timeout on the hung member. The command would then have no time left for a
+    // commit, and would report the other members as unhealthy.
     let health = || advised.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
     let finding = advised.finding(id, "it hangs or is overloaded");

@@ -10,7 +10,7 @@ use crate::{
 use rustix::process::Signal;
 use std::{io::Write, net::TcpStream};
 
-/// The sum of the series of a metric whose labels contain `labels`. Panics if there is no such series.
+/// Sums a metric over all series whose labels contain `labels`. Panics if there is no such series.
 fn value(cluster: &Cluster, id: u8, name: &str, labels: &str) -> f64 {
     let page = get(cluster.http_address(id), "/metrics").1;
     let samples = page.lines().filter(|line| !line.starts_with('#')).map(parse_sample);
@@ -80,7 +80,8 @@ fn writes_update_log_disk_and_size_metrics() {
 
 #[test]
 fn member_failures_update_leader_and_peer_metrics() {
-    // A long election timeout, so that the last write reaches the leader before it steps down, even on a busy machine.
+    // The election timeout is long, so that the test's final write reaches the leader before the leader steps down,
+    // even on a busy machine.
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = '2s'");
     let old_leader = cluster.leader();
     let others = [(old_leader + 1) % 3, (old_leader + 2) % 3];

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Even a member without a leader answers within 5 seconds. This timeout is longer.
+/// Longer than the 5 seconds within which a member answers, even if it has no leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A watch that is idle for this long is reopened at another member.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -57,7 +57,7 @@ fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
 }
 
 #[test]
-fn piped_input_prints_only_one_answer_per_line() {
+fn with_piped_input_only_the_answers_are_printed() {
     let cluster = one_member_cluster();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
     let answers: String = TRANSCRIPT.iter().map(|(_, answer)| format!("{answer}\n")).collect();
@@ -108,7 +108,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.expect("count\n2\nEnter command: ");
     terminal.type_in("\u{1b}[A\r");
     terminal.expect("count\n2\nEnter command: ");
-    // A long-running command ends with Ctrl-C, and the prompt returns.
+    // Ctrl-C ends a long-running command, and the prompt returns.
     terminal.type_in("watch A --from 1\r");
     terminal.expect("2 put A, 1\n");
     terminal.type_in("\u{3}");
@@ -215,14 +215,14 @@ fn command_under_a_lock_gets_an_error_when_it_reads_the_terminal() {
 }
 
 #[test]
-fn ctrl_c_ends_the_interactive_client_after_a_program_has_run() {
+fn ctrl_c_ends_the_interactive_client_after_a_leader_command_has_ended() {
     let mut command = Command::new(IOS);
     clean(&mut command);
     command.args(["repl", "--endpoints", "127.0.0.1:1", "--timeout", "10ms"]);
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     client.stdin.as_mut().unwrap().write_all(b"leader job\nhelp\n").unwrap();
     let mut lines = BufReader::new(client.stdout.as_mut().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("help, exit")), "the program has ended");
+    assert!(lines.any(|line| line.unwrap().contains("help, exit")), "`help` runs after `leader job` has ended");
     kill_process(Pid::from_child(&client), Signal::INT).unwrap();
     eventually("the client ends", || client.try_wait().unwrap().is_some());
     assert_eq!(client.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
@@ -246,7 +246,7 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     assert_success(&ios("put KEY VALUE --lease LEASE").output().unwrap());
     assert_eq!(ios("ls").output().unwrap().stdout, [key, b", ", value, b"\n"].concat());
     assert_eq!(ios("get KEY --raw").output().unwrap().stdout, value);
-    // From here on, `key` and `value` are the escaped forms. `value` is only the part before the newline.
+    // From here on, `key` and `value` are the escaped forms. The escaped `value` stops before the newline.
     let (key, value) = (r"k\x1b]0;x\x07\xff", r"v\x1b[2J\u009b\r");
     for (line, shown) in [
         ("ls", format!("{key}, {value}\\nforged\n")),

@@ -41,13 +41,13 @@ fn a_watch_in_json_gets_events_as_they_come() {
     let body = r#"{"create_request": {"key": "YQ=="}}"#;
     write!(watch, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     expect(&mut watch, "HTTP/1.1 200 OK\r\n");
-    let mut printed = String::new();
+    let mut received = String::new();
     let mut wait_for = |text: &str| {
-        while !printed.contains(text) {
+        while !received.contains(text) {
             let mut buffer = [0; 1024];
             let length = watch.read(&mut buffer).unwrap();
-            assert!(length > 0, "the watch has ended: {printed}");
-            printed += str::from_utf8(&buffer[..length]).unwrap();
+            assert!(length > 0, "the watch has ended: {received}");
+            received += str::from_utf8(&buffer[..length]).unwrap();
         }
     };
     wait_for(r#""created":true}}"#);

@@ -1,5 +1,5 @@
-//! The key-value commands against a real member: values are any bytes, long lists are complete, and all examples in the
-//! help work.
+//! The key-value commands against a real member: values may contain any bytes, long lists are complete, and all
+//! examples in the help work.
 
 use crate::fixture::{Cluster, TIMEOUT, assert_success, connect};
 use std::{

@@ -19,8 +19,8 @@ pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     (lost, leader)
 }
 
-/// Checks that the member `lost`, which has a disk again, and `leader` both vote: the cluster still commits after the
-/// third member is killed.
+/// Checks that `leader` and the new disk of the member `lost` both vote: the cluster still commits after the third
+/// member is killed.
 pub fn assert_both_vote(cluster: &mut Cluster, lost: u8, leader: u8) {
     cluster.kill(3 - lost - leader);
     cluster.ios(&["put", "a", "2"]);

@@ -58,7 +58,7 @@ fn every_route_is_described_and_answers_as_described() {
     let leader = cluster.leader();
     let address = cluster.http_address(leader);
     cluster.ios(&["health", "--wait"]);
-    // With a member down, the overview has all kinds of fields.
+    // One member is killed, so that the overview also contains a finding with commands.
     cluster.kill((leader + 1) % 3);
     eventually("there is a finding", || get(address, "/overview").1.contains(r#""commands":[""#));
     let api: Value = serde_json::from_str(&get(address, "/openapi.json").1).unwrap();

@@ -38,7 +38,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     };
     let write = Transaction::new().when(stale_fence.compare()).then(Operation::put("guarded", "2"));
     assert!(!store.commit(&write).unwrap().succeeded);
-    eventually("a dropped lock leaves nothing", || store.range("job/").count().unwrap() == 0);
+    eventually("a dropped lock leaves no key behind", || store.range("job/").count().unwrap() == 0);
 }
 
 #[test]

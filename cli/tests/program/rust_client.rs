@@ -22,7 +22,7 @@ fn assert_send_sync<T: Send + Sync>(value: T) -> T {
 fn basic_calls_return_plain_values() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
-    // One endpoint is enough.
+    // The client needs the address of only one member.
     let store = assert_send_sync(Store::new([cluster.client_address(2)], TIMEOUT).unwrap());
     assert_eq!(store.get("a").unwrap(), None);
     let first = store.put("a", "1").unwrap();
@@ -40,7 +40,7 @@ fn basic_calls_return_plain_values() {
     assert!(matches!(store.commit(&too_many), Err(StoreError::Invalid(_))));
     let refused = store.get(vec![0; 1_600_000]);
     assert!(matches!(refused, Err(StoreError::NotDone(WhyNotDone::Refused(_)))), "{refused:?}");
-    // Too much data for a single reply.
+    // Together, these five values are too large for a single reply.
     let value = vec![b'v'; 1_000_000];
     (0..5).for_each(|key| _ = store.put(format!("big{key}"), &value).unwrap());
     let keys = |limit| {

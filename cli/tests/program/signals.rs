@@ -54,7 +54,7 @@ fn signals_that_are_not_ignored_reach_the_command() {
 }
 
 #[test]
-fn a_standby_survives_reload_signals_and_leaves_the_queue_at_sigterm() {
+fn a_standby_survives_reload_signals_and_leaves_the_queue_on_sigterm() {
     let (cluster, _) = one_member();
     let _leader = RunningCommand::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
@@ -70,7 +70,7 @@ fn a_standby_survives_reload_signals_and_leaves_the_queue_at_sigterm() {
 }
 
 #[test]
-fn a_member_survives_reload_signals_and_stops_cleanly_at_sigquit() {
+fn a_member_survives_reload_signals_and_stops_cleanly_on_sigquit() {
     let mut cluster = Cluster::prepare(1, "");
     cluster.start_member_with_setup(0, "trap '' INT");
     cluster.leader();

@@ -248,7 +248,7 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
     eventually("an idle connection is evicted", || evicted() > 0);
-    // The later connections may not have been idle for long enough yet, so one burst is not always enough.
+    // One burst may evict too few, because the newer connections may not have been idle for long enough yet.
     eventually("many connections are evicted", || {
         let _burst: Vec<TcpStream> = (0..200).map(open).collect();
         evicted() >= 100

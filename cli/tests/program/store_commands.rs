@@ -134,8 +134,8 @@ fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
     let mut command = cluster.command(&["lease", "keep", &kept]);
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.ios(&["put", "kept", "1", "--lease", &kept]);
-    cluster.ios(&["put", "left", "1", "--lease", &abandoned]);
-    eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "left"]).2 == 3);
+    cluster.ios(&["put", "abandoned", "1", "--lease", &abandoned]);
+    eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "abandoned"]).2 == 3);
     check(&cluster, &["exists", "kept"], "true\n", 0);
     cluster.ios(&["lease", "revoke", &kept]);
     let output = keeper.wait_with_output().unwrap();

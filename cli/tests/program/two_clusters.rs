@@ -1,5 +1,5 @@
-//! A foreign cluster at the address of a dead member: no client confuses it with ours, even while more of our members
-//! are down.
+//! A foreign cluster listens at the address of a dead member of our cluster. No client may confuse the two clusters,
+//! even while a second member of ours is down.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::driver::Driver;
@@ -15,7 +15,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
-/// Minimum number of operations of the long-lived client.
+/// Minimum number of operations that the client in [`write_and_read_back`] performs.
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
@@ -37,7 +37,7 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
     (ours, foreign)
 }
 
-/// A command that runs the binary with the endpoints of all three members.
+/// A command that runs `ios` with the endpoints of our three members.
 fn command(ours: &Cluster, arguments: &[&str], timeout: &str) -> Command {
     let mut command = Command::new(IOS);
     clean(&mut command);

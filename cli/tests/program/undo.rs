@@ -1,4 +1,4 @@
-//! `ios undo`, `ios revert` and `ios lock ls` against real members, and the same over HTTP.
+//! `ios undo`, `ios revert` and `ios lock ls` against real members, and their HTTP equivalents.
 
 use crate::fixture::{Cluster, IOS, clean, code_and_text, http::ask, undo::delete_and_undo_with_a_failover};
 use serde_json::{Value, json};
@@ -106,6 +106,7 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
 
     check(&cluster, "undo 8", 3, "data/1: it has or had a lease");
     check(&cluster, "revert --all --to 1 --with-leases --yes", 3, "0 restored, 1 deleted, 6 left alone");
+    // With a command after `--`, `ls` is the name of a lock.
     let mut named_ls = std::process::Command::new(IOS);
     clean(&mut named_ls);
     named_ls.env("IOS_CONFIG", cluster.config()).args(["lock", "ls", "--", "echo", "held"]);

@@ -1,4 +1,4 @@
-//! Members that cannot write: their data directory was deleted.
+//! Members whose data directory was deleted, so that they cannot write, or is readable by every user.
 
 use crate::fixture::{Cluster, assert_success, doctor::doctor, eventually};
 use rustix::process::Signal;

@@ -21,6 +21,7 @@ use std::{
     io::{BufRead, BufReader, Write},
 };
 
+/// Runs a command and parses its JSON output.
 /// The exit code is ignored, because a member may answer too late on a busy machine.
 fn ios_json(cluster: &Cluster, command: &str) -> Value {
     serde_json::from_slice(&cluster.command(&[command, "--json", "--timeout=20s"]).output().unwrap().stdout).unwrap()
@@ -48,7 +49,7 @@ fn top_covers_all_members_protocols_and_workers_and_reports_a_silent_member() {
 }
 
 #[test]
-fn top_on_a_terminal_escapes_keys_and_outlives_its_member() {
+fn top_on_a_terminal_escapes_keys_and_continues_with_another_member_after_a_crash() {
     let mut cluster = Cluster::start(2, "");
     cluster.leader();
     let terminal = pty::openpt(pty::OpenptFlags::RDWR | pty::OpenptFlags::NOCTTY | pty::OpenptFlags::CLOEXEC).unwrap();

@@ -24,12 +24,12 @@ impl WatchProcess {
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         let mut command = cluster.command(&["watch"]);
         let mut child = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut errors = BufReader::new(child.stderr.take().unwrap());
+        let mut stderr = BufReader::new(child.stderr.take().unwrap());
         let mut first = String::new();
-        errors.read_line(&mut first).unwrap();
+        stderr.read_line(&mut first).unwrap();
         assert!(first.starts_with("watching from revision "), "{first}");
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, lines, _stderr: errors }
+        Self { child, lines, _stderr: stderr }
     }
 
     fn line(&mut self) -> String {

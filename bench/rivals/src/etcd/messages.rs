@@ -1,4 +1,5 @@
-//! The messages of etcd, with only the fields that are needed here. `()` stands for a message with no such field.
+//! The messages of etcd, with only the fields that are needed here. `()` stands for a message none of whose
+//! fields are needed.
 
 use prost::{Message, bytes::Bytes};
 

@@ -1,7 +1,7 @@
 //! Checks the events of watches.
 //!
 //! After the preload, each revision changes exactly one watched key. So an API server must see each revision once, on
-//! one of its watches. This also covers writes whose answers were lost.
+//! one of its watches. This check also covers writes whose answers were lost.
 
 use crate::etcd::messages::Event;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -46,7 +46,7 @@ impl Checker {
     }
 
     pub fn record_write(&mut self, revision: i64, key: &[u8]) {
-        // If two writes got the same revision, no event can be right for both.
+        // A revision has only one event. So if two writes got the same revision, the event of one write is lost.
         if self.entry(revision).and_then(|entry| entry.written_key.replace(hash(key))).is_some() {
             self.faults.iter_mut().for_each(|faults| faults.lost += 1);
         }

@@ -29,8 +29,8 @@ impl Client {
         Ok(Self { channels, timeout, calls: AtomicUsize::new(0), retries: AtomicUsize::new(0) })
     }
 
-    /// The connection to member `number`, modulo the cluster size. Lifts the message size limit, which list pages
-    /// exceed.
+    /// The connection to member `number`, modulo the cluster size. It has no limit on the size of a reply,
+    /// because the pages of a list exceed the default limit.
     pub fn member(&self, number: usize) -> Grpc<Channel> {
         Grpc::new(self.channels[number % self.channels.len()].clone()).max_decoding_message_size(usize::MAX)
     }

@@ -27,7 +27,8 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Runs a phase, and takes a sample every second. With `kill`, kills the leader at half time and restarts it later.
+    /// Runs a phase, and takes a sample every second. With `kill`, kills the leader halfway through, and restarts it
+    /// later.
     pub async fn observe(
         &mut self,
         label: &str,

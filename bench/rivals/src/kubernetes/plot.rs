@@ -20,9 +20,9 @@ type Metric = fn(&Sample) -> f64;
 pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
     let values = |metric: Metric| outcomes.iter().flat_map(|outcome| &outcome.samples).map(metric);
     let highest = |metric| values(metric).fold(1.0, f64::max);
-    // The axis is logarithmic, because the spike of an election would flatten everything else. The space above the
-    // lines is for the legend.
-    let times = |metric| (values(metric).fold(1.0, f64::min)..highest(metric) * 4.0).log_scale();
+    // The axis is logarithmic, because on a linear one the spike of an election would flatten everything else. The
+    // space above the lines is for the legend.
+    let log_axis = |metric| (values(metric).fold(1.0, f64::min)..highest(metric) * 4.0).log_scale();
     let (latency, lag): (Metric, Metric) = (|sample| sample.p99_ms, |sample| sample.lag_p99_ms);
     let memory: Metric = |sample| sample.memory.into_iter().max().unwrap_or(0) as f64 / MIB as f64;
     let mut svg = String::new();
@@ -30,8 +30,8 @@ pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
         let page = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         page.fill(&WHITE)?;
         let areas = page.split_evenly((3, 1));
-        chart(&areas[0], "p99 of writes, ms", times(latency), outcomes, latency)?;
-        chart(&areas[1], "p99 of watch lag, ms", times(lag), outcomes, lag)?;
+        chart(&areas[0], "p99 of writes, ms", log_axis(latency), outcomes, latency)?;
+        chart(&areas[1], "p99 of watch lag, ms", log_axis(lag), outcomes, lag)?;
         chart(&areas[2], "largest member's RSS, MiB", 0.0..highest(memory) * 1.4, outcomes, memory)?;
         page.present()?;
     }
@@ -40,7 +40,7 @@ pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
 
 fn chart<Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>>(
     area: &DrawingArea<SVGBackend<'_>, Shift>,
-    unit: &str,
+    y_label: &str,
     range: Y,
     outcomes: &[Outcome],
     metric: Metric,
@@ -52,7 +52,7 @@ fn chart<Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>>(
     let format = |value: &f64| format_rounded(*value, 1);
     let mut mesh = chart.configure_mesh();
     mesh.max_light_lines(0).bold_line_style(BLACK.mix(0.1)).label_style(FONT);
-    mesh.x_label_formatter(&format).y_label_formatter(&format).x_desc("seconds of load").y_desc(unit).draw()?;
+    mesh.x_label_formatter(&format).y_label_formatter(&format).x_desc("seconds of load").y_desc(y_label).draw()?;
     for (outcome, colour) in outcomes.iter().zip(COLOURS) {
         let style = colour.stroke_width(2);
         let points = outcome.samples.iter().map(|sample| (sample.second, metric(sample)));

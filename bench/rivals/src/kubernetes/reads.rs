@@ -19,7 +19,7 @@ const COMPACTION_SECONDS: u32 = 300;
 /// second one.
 const FIRST_COMPACTION_SECONDS: u32 = 120;
 
-/// A request for the heartbeat of a node. Revision 0 is the current one.
+/// A request that reads the heartbeat of a Kubernetes node. Revision 0 means the current revision.
 pub fn heartbeat(node: u64, revision: i64) -> RangeRequest {
     RangeRequest { key: Kind::Heartbeat.key(node), revision, ..Default::default() }
 }

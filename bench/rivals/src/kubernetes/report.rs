@@ -9,7 +9,7 @@ use tokio::time::Instant;
 pub const MIB: u64 = 1 << 20;
 pub const FAILED_WRITES: &str = "writes that failed for good";
 
-/// Latencies of the whole run, and since the last sample.
+/// Two histograms of latencies: one for the whole run, and one for the time since the last sample.
 pub struct Latencies {
     all: Histogram<u64>,
     recent: Histogram<u64>,
@@ -38,7 +38,7 @@ fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     if histogram.is_empty() { f64::NAN } else { histogram.value_at_quantile(quantile) as f64 / 1e6 }
 }
 
-/// The heavy calls that are in progress.
+/// Which of the two expensive calls, a list and a compaction, are in progress.
 #[derive(Clone, Copy, Default)]
 pub struct InProgress {
     pub list: bool,
@@ -48,7 +48,7 @@ pub struct InProgress {
 #[derive(Default)]
 pub struct Stats {
     pub checker: Checker,
-    /// For each check that has failed: how often, and the first cause.
+    /// For each check that has failed: the number of failures, and the cause of the first one.
     failures: BTreeMap<&'static str, (u64, String)>,
     pub write_count: u64,
     pub put_bytes: u64,
@@ -94,7 +94,7 @@ impl Stats {
         self.writes.record(latency);
     }
 
-    /// Records a get. `before` names the heavy calls that were in progress when the get was sent.
+    /// Records a get. `before` names the expensive calls that were in progress when the get was sent.
     pub fn record_get(&mut self, before: InProgress, latency: Duration) {
         self.gets.record(latency);
         if before.list || self.in_progress.list {
@@ -105,8 +105,8 @@ impl Stats {
         }
     }
 
-    /// Records that a member claims to lead. Each higher term counts as one election, however much higher it is,
-    /// because Ios skips term numbers.
+    /// Records that a member claims to lead. Any increase of the term counts as a single election, because Ios skips
+    /// term numbers.
     pub fn record_leader(&mut self, member: usize, term: u64) {
         if Some(term) <= self.term {
             return;
@@ -135,14 +135,14 @@ pub struct Cost {
     pub disk_bytes: f64,
 }
 
-/// Bytes that one member wrote for each byte that clients put during these phases. Returns two values: by the
-/// per-process counters, and by the block device's counter.
+/// Bytes that one member wrote for each byte that clients put during these phases. Returns two values: the first from
+/// the per-process counters, the second from the block device's counter.
 fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
     let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
     [sum(|it| it.written_bytes), sum(|it| it.disk_bytes)].map(|bytes| bytes / 3.0 / sum(|it| it.put_bytes)).into()
 }
 
-/// The state at a second of a phase. The percentiles cover the time since the previous sample.
+/// The measurements at one moment of a phase. The percentiles cover the time since the previous sample.
 pub struct Sample {
     pub second: f64,
     pub writes: u64,

@@ -1,4 +1,4 @@
-//! The watches of the API servers. As in Kubernetes, each kind has a stream of its own.
+//! The watches of the API servers. As in Kubernetes, each kind of object has a stream of its own.
 
 use super::{
     Run,
@@ -16,7 +16,7 @@ use tokio_stream::{StreamExt, wrappers::IntervalStream};
 use tonic::{Request, client::Grpc, codegen::http::uri::PathAndQuery};
 use tonic_prost::ProstCodec;
 
-/// With four kinds, an API server sends ten progress requests a second.
+/// The time between progress requests on one stream. An API server has four streams, so it sends ten a second.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Outstanding events count as lost once no event has arrived for this long.

@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Objects in a transaction of the preload. etcd allows 128 operations and 1.5 MiB.
+/// The number of objects in one transaction of the preload. etcd allows 128 operations and 1.5 MiB.
 const BATCH: usize = 100;
 const CONCURRENT_BATCHES: usize = 8;
 const CLOSED_LOOP_CLIENTS: u32 = 256;
@@ -126,7 +126,7 @@ struct Write {
     kind: Kind,
     /// The number of earlier writes of this kind. It selects the object.
     turn: usize,
-    /// Whether the first compare is to fail, as if an API server's cache were behind.
+    /// Whether the first compare uses a wrong revision on purpose, as if an API server's cache were out of date.
     is_stale: bool,
     lease: i64,
 }

@@ -29,7 +29,7 @@ const PARTIAL_PREFACE_LEN: usize = 20;
 const GARBAGE_SIZE: usize = 4096;
 /// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each connection of [`ActiveClients`] gets one turn to send per this many ticks.
+/// The number of ticks between two turns of one connection of [`ActiveClients`]. A connection sends only in its turn.
 const TICKS_PER_TURN: usize = 1000;
 const TICK: Duration = Duration::from_millis(1);
 
@@ -52,7 +52,7 @@ impl ClientCounts {
     }
 }
 
-/// The addresses of the member that is abused.
+/// The addresses of the member that these clients attack.
 #[derive(Clone, Copy, Debug)]
 pub struct Targets {
     pub client: SocketAddr,
@@ -126,8 +126,8 @@ struct ActiveClients {
 impl ActiveClients {
     fn new(targets: Targets, counts: ClientCounts) -> Self {
         let noise = (0..GARBAGE_SIZE as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        // Besides random bytes: the beginning of a large request, repeated braces, and the beginning of a TLS
-        // handshake.
+        // There are four kinds of garbage: random bytes, the beginning of a large request, repeated braces, and the
+        // beginning of a TLS handshake.
         let mut large = frame(&ClientRequest::new(
             0,
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; 1 << 20]) },

@@ -6,8 +6,8 @@ use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
-/// Disables snapshots. A snapshot would use half of a slow disk's throughput for several load steps, and
-/// the results of those steps would not be comparable with those of the other steps.
+/// Disables snapshots. A snapshot would use half of a slow disk's throughput during several load steps. Those steps
+/// could then not be compared with the other steps.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members and their bottleneck. The members are killed when this value is dropped.

@@ -65,8 +65,8 @@ impl Writers {
         }
     }
 
-    /// Offers `rate` writes per second, regardless of their outcomes. Queues may grow until the first timeouts, so the
-    /// measurement begins only after one `timeout`.
+    /// Offers `rate` writes per second, regardless of their outcomes. Queues may keep growing until the first writes
+    /// time out, so the measurement begins only after one `timeout`.
     pub fn offer_load(&mut self, rate: u64, length: Span, timeout: Span) -> Result<Measurement, CommandError> {
         let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, idle_clients: u32::MAX };
         self.run(schedule, timeout, length, timeout)

@@ -74,7 +74,7 @@ impl Step {
 }
 
 pub struct Report {
-    /// The bottleneck and the load, in words.
+    /// A description of the bottleneck and the load, with which the printed report begins.
     pub setup: String,
     /// The capacity in writes per second, measured with a closed loop.
     pub capacity: f64,

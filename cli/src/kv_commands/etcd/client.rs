@@ -21,7 +21,7 @@ use std::{
     task::Poll,
 };
 
-/// The first possible key. As a range end, it means unbounded.
+/// The first possible key. As the end of a range, the same bytes mean that the range has no upper bound.
 pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// Maximum number of keys in one reply.
 const PAGE_KEYS_MAX: i64 = 1000;
@@ -101,7 +101,7 @@ impl EtcdClient {
         Ok(response.leases.iter().map(|lease| LeaseId(lease.id as u64)).collect())
     }
 
-    /// The TTLs of the given leases. Expired leases are left out.
+    /// The TTLs with which the given leases were granted. Expired leases are left out.
     pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Span)>, CallError> {
         let mut ttls = Vec::new();
         for chunk in leases.chunks(CONCURRENT_CALLS_MAX) {

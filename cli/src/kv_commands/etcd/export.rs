@@ -1,6 +1,6 @@
 //! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
 //!
-//! Both stores are compared key by key, and the differences are written, until a comparison finds none. etcd's API has
+//! The command compares both stores key by key and corrects etcd. It repeats this until they are equal. etcd's API has
 //! no way to raise etcd's revision, so the command ends by printing the `etcdutl` option that raises it.
 
 use super::{
@@ -147,7 +147,7 @@ impl Export<'_> {
     }
 
     /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
-    /// had no lease. Such a key cannot have left Ios by expiring, so a client must have written to one of the stores.
+    /// had no lease. Such a key cannot have expired in Ios, so a client must have written to one of the stores.
     fn delete_before(&mut self, in_etcd: &mut EtcdCursor, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {

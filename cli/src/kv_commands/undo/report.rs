@@ -12,10 +12,10 @@ use iosdb_core::Revision;
 use iosdb_store::undo::{Action, Applier, Counts, REPLACED_BYTES_MAX, Step};
 use serde_json::{Map, Value, json};
 
-/// The number of writes that are shown as text without `--dry-run`. Keys that are left alone are always shown.
+/// Text output lists at most this many writes, unless `--dry-run` is given. Keys that are left alone are always listed.
 const SHOWN_WRITES_MAX: u64 = 20;
-/// The number of bytes of a value that are shown. A step truncates the replaced value to [`REPLACED_BYTES_MAX`]. This
-/// limit is lower, so that a truncated value is always shown with `...`.
+/// At most this many bytes of a value are shown. It is less than [`REPLACED_BYTES_MAX`], the length to which a step
+/// truncates the replaced value. So a value that the step has truncated is always shown with `...`.
 const SHOWN_BYTES_MAX: usize = REPLACED_BYTES_MAX / 2;
 
 pub struct Report {

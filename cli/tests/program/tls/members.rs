@@ -51,8 +51,8 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
 fn dialer_rejects_a_certificate_for_the_wrong_host() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
-    // n0 presents the certificate of n1. n1 listens on another port, so n0 cannot dial it. Only n1 dials, which tests
-    // the dialer's check alone.
+    // n0 presents the certificate of n1. n1 listens on a port that n0 does not know, so only n1 can dial. The refusal
+    // must therefore come from the dialer's check.
     run(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
@@ -82,7 +82,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     run(&cluster, ": > tls/trust/admitted");
 
     cluster.ios(&["member", "remove", "2"]);
-    assert_eq!(cluster.wait(2), Some(0), "it learns of its removal");
+    assert_eq!(cluster.wait(2), Some(0), "n2 learns of its removal");
     let is_refused =
         |cluster: &Cluster, id| served(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
     eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_refused(&cluster, id)));
@@ -91,7 +91,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     cluster.kill(0);
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);
-    eventually("it is refused after a restart", || is_refused(&cluster, 0));
+    eventually("n0 still refuses n2 after a restart", || is_refused(&cluster, 0));
 
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();

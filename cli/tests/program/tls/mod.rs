@@ -33,7 +33,7 @@ fn run(cluster: &Cluster, script: &str) {
     assert_success(&shell.output().unwrap());
 }
 
-/// Makes certificates for a cluster that has not started yet, and requires them at every port.
+/// Makes certificates for a cluster that has not started yet, and configures every port to require TLS.
 fn secure(cluster: &mut Cluster) {
     run(cluster, "ios tls init --config ios.toml >> ios.toml");
     cluster.use_tls(ROOT_FILES);
@@ -47,7 +47,7 @@ fn start_secure(members: u8, settings: &str) -> Cluster {
     cluster
 }
 
-/// Runs commands like [`run`], with the certificate of `root`. Each new password is `marker`.
+/// Runs commands like [`run`], with the certificate of `root`. Every password prompt gets the word `marker`.
 fn run_as_root(cluster: &Cluster, script: &str) {
     let [ca, certificate, key] = ROOT_FILES;
     let variables =

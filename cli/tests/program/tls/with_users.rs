@@ -11,7 +11,7 @@ use crate::fixture::{
 use rustix::process::Signal;
 use std::{fs, process::Command};
 
-const TURN_ON: &str = "ios user add root --no-password; ios auth enable";
+const ENABLE_AUTH: &str = "ios user add root --no-password; ios auth enable";
 
 /// The options for the certificate `STEM.crt` in the directory `tls`.
 fn certificate(stem: &str) -> String {
@@ -33,7 +33,7 @@ fn assert_prints(cluster: &Cluster, line: &str, expected: &str) {
 fn password_takes_precedence_over_client_certificate() {
     let mut cluster = start_secure(1, "");
     let users = "ios user add ada --prefix a --no-password; ios user add bob --prefix b";
-    run_as_root(&cluster, &format!("{TURN_ON}; {users}; ios tls issue ada; ios tls issue nobody"));
+    run_as_root(&cluster, &format!("{ENABLE_AUTH}; {users}; ios tls issue ada; ios tls issue nobody"));
     for (name, command, expected) in [
         ("ada", "put a 1", "OK"),
         ("ada", "put b 1", "permission denied"),
@@ -64,7 +64,7 @@ fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
     cluster.edit_config(|text| text + "peer_names = ['m0']\n");
     cluster.start_member(0);
-    run_as_root(&cluster, &format!("{TURN_ON}; ios user add m0 --role root; ios user add other --role root"));
+    run_as_root(&cluster, &format!("{ENABLE_AUTH}; ios user add m0 --role root; ios user add other --role root"));
     assert_prints(&cluster, &format!("put a 1 {}", certificate("other")), "OK");
     assert_prints(&cluster, &format!("put a 1 {}", certificate("m0")), "has no user");
     assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate("m0")), "OK");
@@ -74,7 +74,7 @@ fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
 fn start_protected(settings: &str) -> Cluster {
     let cluster = start_secure(3, settings);
     let users = "ios user add ops --role ios:operator --no-password; ios user add eve --no-password";
-    run_as_root(&cluster, &format!("{TURN_ON}; {users}; ios tls issue ops; ios tls issue eve; ios health --wait"));
+    run_as_root(&cluster, &format!("{ENABLE_AUTH}; {users}; ios tls issue ops; ios tls issue eve; ios health --wait"));
     cluster
 }
 
@@ -90,8 +90,8 @@ fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
     let lost = (leader + 1) % 3;
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
-    let has_left = |id| cluster.status(id).is_some_and(|status| status.reachable.iter().all(|it| it.0 != lost));
-    eventually("the old disk has left", || (0..3).filter(|id| *id != lost).all(has_left));
+    let sees_loss = |id| cluster.status(id).is_some_and(|status| status.reachable.iter().all(|it| it.0 != lost));
+    eventually("no member reaches the lost member", || (0..3).filter(|id| *id != lost).all(sees_loss));
     (lost, cluster.client_address(leader).to_string())
 }
 
@@ -100,8 +100,8 @@ fn any_user_may_join_and_an_operator_may_replace_a_disk() {
     let mut cluster = start_protected("");
     let (lost, endpoint) = lose_a_disk(&mut cluster);
     cluster.launch(lost, &as_user(&cluster, "eve"), &["--join", &endpoint, "--replace"]);
-    eventually("it says what it lacks", || cluster.log(lost).contains("ios:operator"));
-    eventually("it has joined", || listed(&cluster, &["learner"]) == [lost]);
+    eventually("the member logs the role that it lacks", || cluster.log(lost).contains("ios:operator"));
+    eventually("the member has joined as a learner", || listed(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
     cluster.launch(lost, &as_user(&cluster, "ops"), &["--join", &endpoint, "--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
@@ -113,7 +113,7 @@ fn automatic_replacement_needs_an_operator() {
     let mut cluster = start_protected("[node]\nreplace = 'auto'\nreplace_after = '1s'\n");
     let (lost, _) = lose_a_disk(&mut cluster);
     cluster.start_member_with_setup(lost, &as_user(&cluster, "eve"));
-    eventually("it says what it lacks", || cluster.log(lost).contains("ios:operator"));
+    eventually("the member logs the role that it lacks", || cluster.log(lost).contains("ios:operator"));
     cluster.kill(lost);
     cluster.start_member_with_setup(lost, &as_user(&cluster, "ops"));
     eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
@@ -147,7 +147,7 @@ fn member_that_denies_access_is_not_treated_as_stopped() {
 #[test]
 fn a_recovered_cluster_keeps_its_users() {
     let mut cluster = start_secure(1, "");
-    run_as_root(&cluster, &format!("{TURN_ON}; ios user add ada --prefix a --no-password; ios tls issue ada"));
+    run_as_root(&cluster, &format!("{ENABLE_AUTH}; ios user add ada --prefix a --no-password; ios tls issue ada"));
     cluster.kill(0);
     run_as_root(&cluster, "ios recover seal n0; ios recover build n0 --to new; rm -r n0; ios restore new --data n0");
     cluster.start_member(0);
@@ -163,7 +163,7 @@ fn dev_restarts_with_authentication_enabled() {
         let dev = Dev::start(&options);
         let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  "));
         let script =
-            format!("{}\nios() {{ '{IOS}' \"$@\" --config ios.toml; }}; {TURN_ON}", export.unwrap_or_default());
+            format!("{}\nios() {{ '{IOS}' \"$@\" --config ios.toml; }}; {ENABLE_AUTH}", export.unwrap_or_default());
         let mut shell = Command::new("sh");
         clean(&mut shell);
         assert_success(&shell.args(["-ec", &script]).current_dir(&directory).output().unwrap());

@@ -1,4 +1,4 @@
-//! Calls every method of every API unauthenticated, with wrong credentials, and as a user without rights.
+//! Calls every method of every API in three ways: without credentials, with wrong ones, and as a user without rights.
 
 use super::{as_root, basic, protected, token};
 use crate::fixture::{connect, eventually, http::ask, pages};
@@ -45,7 +45,7 @@ fn request_of(method: &str) -> Vec<u8> {
     }
 }
 
-/// The first message of the reply, or the error.
+/// Calls a gRPC method. Returns the first message of the reply, or the error.
 fn grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
     let (mut socket, mut client, mut call) = (connect(address), Client::new("http://h"), None);
     let headers = Vec::from_iter(token.map(|token| ("token", token)));
@@ -94,7 +94,7 @@ fn json_paths() -> Vec<(String, String)> {
     definitions.split("  rpc ").filter_map(path_of).collect()
 }
 
-/// The response up to the end of its first object. A watch does not end by itself.
+/// Calls a method of the JSON gateway. Reads only up to the first `}`, because the response to a watch never ends.
 fn json(address: SocketAddr, path: &str, token: Option<&str>) -> String {
     let key = r#"{"key": "aw==", "name": "aw=="}"#;
     let nested = format!(r#""failure": [{{"request_range": {key}}}], "create_request": {key}, "leader": {key}"#);

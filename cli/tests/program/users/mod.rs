@@ -40,8 +40,8 @@ fn as_root(cluster: &Cluster, arguments: &[&str]) {
     assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
 }
 
-/// A cluster with authentication, and its leader. The user `eve` has no role. Clusters of more than one member use
-/// worker threads.
+/// Starts a cluster with authentication, and returns it with its leader's id.
+/// The user `eve` has no role. Clusters of more than one member use worker threads.
 fn protected(members: u8) -> (Cluster, u8) {
     let cluster = Cluster::start(members, if members > 1 { "[node]\nthreads = 2" } else { "" });
     cluster.leader();
@@ -104,14 +104,14 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
     let (mut cluster, leader) = protected(3);
     let backup = cluster.root.path().join("backup").display().to_string();
     let secret = token(cluster.etcd_address(leader), "eve")[..32].to_owned();
-    let by_etcd = br#"{"name": "bob", "password": "marker-bob"}"#;
-    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), by_etcd).0, 200);
+    let new_user = br#"{"name": "bob", "password": "marker-bob"}"#;
+    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), new_user).0, 200);
     for (role, command) in [
         ("ios:monitor", &["health"][..]),
         ("ios:backup", &["backup", &backup]),
         ("ios:operator", &["cluster", "set", "window=9"]),
     ] {
-        // On a busy machine, the short timeout may come before the refusal.
+        // On a busy machine, the command may time out before the refusal arrives.
         eventually("the command is refused", || {
             let (code, text) = code_and_text(command_of(&cluster, "bob", command).env("IOS_TIMEOUT", "500ms"));
             assert_ne!(code, 0, "{command:?}: {text}");
@@ -215,7 +215,7 @@ fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
 }
 
 #[test]
-fn a_user_is_not_added_if_the_role_for_his_prefix_exists() {
+fn adding_a_user_with_a_prefix_fails_if_a_role_of_the_same_name_exists() {
     let (cluster, _) = protected(1);
     as_root(&cluster, &["role", "add", "ada"]);
     let add = ["user", "add", "ada", "--prefix", "ada/", "--no-password"];

@@ -1,4 +1,4 @@
-//! Tests which clients and keys of other users each user can see in `ios top`, `ios clients` and `ios du`.
+//! Tests what `ios top`, `ios clients` and `ios du` show to a user about the clients and keys of other users.
 
 use super::{as_root, basic, command_of, protected};
 use crate::fixture::{code_and_text, connect, eventually, http::ask, usage::has_row};
