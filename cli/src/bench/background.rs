@@ -22,7 +22,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// The number of sessions, and of connections, that this client opens.
+/// This client opens this many connections, and equally many sessions.
 const CONNECTIONS: usize = 10;
 /// Leases are refreshed at this interval. Their TTL is twice as long.
 const REFRESH_INTERVAL: Span = Span::secs(3);
@@ -74,7 +74,7 @@ impl BackgroundClient {
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, ready_receiver) = channel();
         let worker_stop = stop.clone();
-        #[expect(clippy::disallowed_methods, reason = "it must not wait for the load generator")]
+        #[expect(clippy::disallowed_methods, reason = "the background load must not wait for the load generator")]
         let thread = thread::spawn(move || Worker::new(background, driver).run(&ready, &worker_stop));
         let client = Self { thread, stop };
         match ready_receiver.recv() {
@@ -225,8 +225,12 @@ impl Worker {
         while open_count < self.background.watches {
             let limit = self.driver.now() + TIMEOUT;
             self.driver.turn(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
-            let events = std::iter::from_fn(|| self.driver.next_watch_event());
-            open_count += events.filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
+            while let Some(event) = self.driver.next_watch_event() {
+                if let WatchEvent::Ended { why, .. } = event {
+                    return Err(CommandError::new(Exit::Error, format!("a watch cannot be opened: {why}")));
+                }
+                open_count += 1;
+            }
         }
         Ok(())
     }
