@@ -96,7 +96,8 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     };
     let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let outcome = operator(global)?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
-        // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
+        // A failed address check is only a warning with `--force`. The same holds for a replacement, because the
+        // cluster needs it to regain its redundancy.
         Err(why) if skips_checks || !edit.replace.is_empty() => {
             notice(format_args!("warning: {why}"));
             Ok(())
@@ -153,9 +154,9 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
     affected.iter().map(sentence).collect()
 }
 
-/// The first digits of a disk's nonce, which are enough to tell the disks of a cluster apart.
+/// The last eight digits of a disk's nonce. All disks of a restored cluster have the same first digits.
 pub fn short_nonce(nonce: DiskNonce) -> String {
-    nonce.to_string()[..8].to_owned()
+    format!("{:08x}", nonce.0 as u32)
 }
 
 // ---- The list.
@@ -255,4 +256,15 @@ pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roste
         return Err(CommandError::new(Exit::NotDone, why));
     }
     Ok(roster)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_ids_differ_in_a_restored_cluster() {
+        let origin = 0xff29_80ec_0000_0000 << 64;
+        assert_eq!([1, 0xabc].map(|random| short_nonce(DiskNonce(origin | random))), ["00000001", "00000abc"]);
+    }
 }
