@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Maximum number of seeds in a campaign. A bug that needs more counts as missed.
 const SEEDS_MAX: u64 = 100_000;
 
-/// A name that `oracles` may list although no oracle has that name. The name marks a bug that breaks no property, but
-/// changes the failover times: the comparison of `sim failover` finds such a bug at the end of a campaign.
+/// A special entry for [`Spec::oracles`], which is not an oracle. It marks a bug that breaks no property, but changes
+/// the failover times. Such a bug is found at the end of a campaign, when `sim failover` compares those times.
 pub const FAILOVER: &str = "failover";
 
 /// A planted bug, or a harmless change.
@@ -27,13 +27,14 @@ pub struct Spec {
     pub about: String,
     /// The real system that had this bug, or the family of mistakes it belongs to.
     pub history: String,
-    /// Whether the change breaks nothing, so that every seed must pass.
+    /// Whether the change breaks nothing. If so, every seed must pass.
     #[serde(default)]
     pub harmless: bool,
     /// Names of the oracles that are allowed to find the bug first, or [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
-    /// Whether the bug breaks a rule of the proved model, so that the oracle `refinement` alone must find it.
+    /// Whether the bug breaks a rule of the proved model. If so, the oracle `refinement` must find it without help
+    /// from other oracles.
     #[serde(default)]
     pub refinement: bool,
     /// A campaign must find the bug within this many seeds.
@@ -89,8 +90,11 @@ impl Spec {
                 None => fs::read_to_string(root.join(file)).map_err(|error| format!("cannot read {file}: {error}"))?,
             };
             let count = if find.is_empty() { 0 } else { text.matches(find).count() };
-            if count != 1 || find == replace {
-                let (file, first_line) = (file, find.lines().next().unwrap_or_default());
+            let first_line = find.lines().next().unwrap_or_default();
+            if find == replace {
+                return Err(format!("an edit of {file} has the same `find` and `replace` text: {first_line:?}"));
+            }
+            if count != 1 {
                 return Err(format!("its `find` text occurs {count} times in {file}, not once: {first_line:?}"));
             }
             edited.insert(file.clone(), text.replacen(find, replace, 1));
@@ -138,7 +142,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
     Ok(specs)
 }
 
-/// Selects `count` specs by `key`. Equal keys select the same specs, and every spec is selected by some key.
+/// Selects `count` specs pseudo-randomly, with `key` as the seed. Every spec has a chance to be selected.
 pub fn sample(mut specs: Vec<Spec>, count: usize, key: u64) -> Vec<Spec> {
     specs.sort_by_key(|spec| mix(key ^ xxh3_64(spec.name.as_bytes())));
     specs.truncate(count);
@@ -185,7 +189,7 @@ mod tests {
         assert_eq!(apply(&both).unwrap()["a.rs"], "two", "the second edit applies to the result of the first");
         assert!(apply(&edit("two", "x")).unwrap_err().contains("occurs 2 times in a.rs"));
         assert!(apply(&edit("four", "x")).unwrap_err().contains("occurs 0 times in a.rs"));
-        assert!(apply(&edit("one", "one")).is_err());
+        assert!(apply(&edit("one", "one")).unwrap_err().contains("the same `find` and `replace`"));
         assert!(apply(&edit("one", "x").replace("a.rs", "b.rs")).unwrap_err().contains("cannot read b.rs"));
     }
 
