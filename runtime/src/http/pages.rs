@@ -29,7 +29,7 @@ pub(super) enum Route {
     Execute(Command),
 }
 
-const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+const OPENAPI: &str = include_str!("../../openapi.json");
 
 const PATHS_HELP: &str = "the paths are /ui/, /openapi.json, /overview, \
                          /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
@@ -73,7 +73,7 @@ pub(super) fn route(
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
-        // Metrics need no login at the monitoring address, which has no TLS to protect a scraper's password.
+        // Metrics need a login, except at the monitoring address. That address has no TLS to protect a password.
         "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(Right::Monitor)),
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
@@ -88,7 +88,7 @@ pub(super) fn route(
     })
 }
 
-/// Refuses a connection that may ask only for health checks and metrics.
+/// Refuses the request if its connection is restricted to health checks and metrics.
 fn check_scope(scope: Scope) -> Result<(), Response> {
     match scope {
         Scope::Full => Ok(()),
