@@ -27,7 +27,7 @@ use std::{
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for probing whether a member answers at an address.
 const PROBE_TIMEOUT: Span = Span::millis(250);
-/// Timeout for closing a session. A session that is not closed expires.
+/// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
 impl From<ConfigError> for CommandError {
@@ -44,10 +44,8 @@ pub fn file(global: &Global) -> Result<ClusterFile, CommandError> {
     }
 }
 
-pub fn client_options(global: &Global) -> ClientOptions {
-    let default = ClientOptions::default();
-    let suggest_election_after = global.before_force.unwrap_or(default.suggest_election_after);
-    ClientOptions { suggest_election_after, program: client_name(None), ..default }
+pub fn client_options() -> ClientOptions {
+    ClientOptions { program: client_name(None), ..ClientOptions::default() }
 }
 
 /// The client's name, `ios LOGIN@HOST`. In a cluster without users, the history shows this name as the author of a
@@ -126,19 +124,19 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
     error
 }
 
-/// Fails if the error at every endpoint [is permanent](is_permanent).
+/// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     check_ports_within(endpoints, PROBE_TIMEOUT)
 }
 
 fn check_ports_within(endpoints: &[String], timeout: Span) -> Result<(), CommandError> {
-    let wrong_port_error = |endpoint: &String| {
+    let permanent_error = |endpoint: &String| {
         let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), timeout);
         let error = std::io::Error::from(answer.err()?).to_string();
         let separator = if error.starts_with(WRONG_PORT) { " is" } else { ":" };
         is_permanent(&error).then(|| format!("{endpoint}{separator} {error}"))
     };
-    let Some(errors) = endpoints.iter().map(wrong_port_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
+    let Some(errors) = endpoints.iter().map(permanent_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
     let mut message = errors.join("; ");
     if message.contains(WRONG_PORT) {
         message += ". Specify the `client` address of a member with --endpoints";
@@ -146,7 +144,6 @@ fn check_ports_within(endpoints: &[String], timeout: Span) -> Result<(), Command
     Err(CommandError::new(Exit::Unreachable, message))
 }
 
-/// Resolves `host:port`.
 pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
     let invalid =
         |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
@@ -181,10 +178,10 @@ impl Connection {
     /// A client of the cluster given on the command line. It connects with the first request.
     pub fn open(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
-        let client = new_driver(&endpoints, client_options(global))?;
+        let client = new_driver(&endpoints, client_options())?;
         Ok(Self {
             client,
-            options: client_options(global),
+            options: client_options(),
             read_mode: global.read.unwrap_or_default(),
             timeout: global.timeout,
             endpoints,
@@ -200,7 +197,7 @@ impl Connection {
 
     pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CommandError> {
         let mut answers = self.ask_all(access, [request])?;
-        Ok(answers.pop().expect("one for each request"))
+        Ok(answers.pop().expect("each request has one answer"))
     }
 
     /// Sends several requests without waiting between them. Returns the answers in the same order, or the first

@@ -16,12 +16,16 @@ pub const GLOBAL_HEADING: &str = "Global options";
 /// The names of all environment variables of Ios begin with this.
 pub const ENV_PREFIX: &str = "IOS_";
 
+/// The path of the configuration file on a machine that runs a member as a system service.
+const SYSTEM_CONFIG: &str = "/etc/ios/ios.toml";
+
 /// Options that every command accepts.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = GLOBAL_HEADING)]
 pub struct Global {
-    /// Read the cluster's members and settings from this file. Without it, commands connect to the members on the
-    /// default ports of this machine. On the command line, it overrides IOS_ENDPOINTS
+    /// Read the cluster's members and settings from this file. The default is /etc/ios/ios.toml, if it exists and
+    /// IOS_CONFIG is not set to nothing. Without a file, commands connect to the default ports of this machine. On the
+    /// command line, it overrides IOS_ENDPOINTS
     #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
     pub config: Option<PathBuf>,
     /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
@@ -45,9 +49,6 @@ pub struct Global {
     /// After a write, print its revision on standard error. `ios undo` takes that number
     #[arg(long, global = true)]
     pub show_revision: bool,
-    /// Suggest a new election after this many failed attempts; 0 for never [default: 4]
-    #[arg(long, global = true, value_name = "N", env = "IOS_BEFORE_FORCE")]
-    pub before_force: Option<u32>,
     /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
     #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
     pub log: Option<String>,
@@ -58,16 +59,25 @@ pub struct Global {
 impl Global {
     /// The values of `IOS_CONFIG` and `IOS_ENDPOINTS` for a user's command that this process runs, as in `ios lock`. An
     /// `ios` call inside that command must use the same cluster as this process, even if an option has overridden the
-    /// inherited variables. Returns nothing if this process has inherited neither variable. An empty variable counts as
-    /// unset. The TLS variables are passed on as well.
+    /// inherited variables. Returns nothing if this process has inherited neither variable and this machine has no
+    /// default configuration. An empty variable counts as unset. The TLS variables are passed on as well.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
         let inherited = variables();
         let is_inherited = all.iter().any(|(name, _)| inherited.iter().any(|it| it == name));
-        all.into_iter().chain(self.tls.variables()).filter(|_| is_inherited).collect()
+        let is_needed = is_inherited || system_config().is_some();
+        all.into_iter().chain(self.tls.variables()).filter(|_| is_needed).collect()
     }
+}
+
+/// The default of `--config`. An empty `IOS_CONFIG` turns it off. The file is the default even if it cannot be read,
+/// or if its existence cannot be checked. The command then fails instead of using another cluster.
+pub fn system_config() -> Option<PathBuf> {
+    let path = PathBuf::from(SYSTEM_CONFIG);
+    let is_turned_off = std::env::var_os("IOS_CONFIG").is_some_and(|value| value.is_empty());
+    (!is_turned_off && path.try_exists().unwrap_or(true)).then_some(path)
 }
 
 /// Names of all non-empty environment variables that begin with [`ENV_PREFIX`].
@@ -76,7 +86,7 @@ pub fn variables() -> Vec<String> {
     non_empty.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
 }
 
-/// Treats an empty environment variable as unset: a script that forwards an unset variable often makes it empty.
+/// Treats an empty environment variable as unset: scripts often pass on an unset variable as an empty one.
 pub fn without_empty_variable(argument: Arg) -> Arg {
     let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
     if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }
@@ -98,7 +108,7 @@ pub enum Format {
 #[derive(Args, Clone, Debug)]
 pub struct MemberArguments {
     /// Id of the member. Required if the configuration lists several
-    #[arg(long, value_name = "N", value_parser = node)]
+    #[arg(long, value_name = "N", value_parser = node, env = "IOS_ID")]
     pub id: Option<NodeId>,
     /// Data directory of the member [default: ./ios-data-N]
     #[arg(long, value_name = "DIR", env = "IOS_DATA")]
@@ -127,14 +137,13 @@ pub struct Serve {
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
     pub listen_client: Option<String>,
     /// Also serve all clients on this address, as on the client address
-    #[arg(long, visible_alias = "listen-http", value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
     pub http: Option<String>,
     /// Also serve all clients on this address, which etcd clients learn
-    #[arg(long, visible_alias = "listen-etcd", value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address
-    #[arg(long, alias = "listen-metrics", value_name = "HOST:PORT", env = "IOS_METRICS")]
-    #[arg(value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = address)]
     pub metrics: Option<String>,
     /// Let `ios` on this machine act as root without a password, to replace a lost one
     #[arg(long)]

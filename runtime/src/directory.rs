@@ -242,8 +242,8 @@ impl Directory {
     }
 
     /// The genesis configuration of this directory's cluster. After the bootstrap, the `genesis` file takes precedence
-    /// over `configured`. So `configured` may list the current members and settings instead of the initial ones. The
-    /// two must agree only in their `application`.
+    /// over `configured`. So `configured` may list the current members and settings instead of the initial ones. Only
+    /// `application` must be the same in both. If it differs, `configured` is returned.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_usable = |recorded: &Configuration| {
@@ -257,15 +257,15 @@ impl Directory {
     /// absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
-            // The process that wrote the file may have been killed before its sync. The file's name becomes durable
-            // when the directory is opened or formatted.
+            // The process that wrote the file may have been killed before its sync. The directory needs no sync here,
+            // because it is synced when it is opened or formatted.
             return perform([Step::Sync(self.path.join(GENESIS))]);
         }
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }
 
     /// Whether the `genesis` file is unreadable, or does not match the hash in the identity. A missing file is not
-    /// damage, because directories from older versions have none.
+    /// damage, because the file is written at the first start.
     pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
         let is_intact = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
         !is_intact && self.path.join(GENESIS).exists()
@@ -276,7 +276,7 @@ impl Directory {
     }
 
     /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
-    /// blank, or else formatted for the same `node` and `genesis_hash` but never used.
+    /// blank or unused. An unused directory must have been formatted for the same `node` and `genesis_hash`.
     pub fn create(path: &Path, node: NodeId, genesis_hash: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
@@ -296,8 +296,8 @@ impl Directory {
         if may_format(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
-    /// Marks a directory returned by [`Directory::create`] as incomplete, until it is formatted. If formatting is
-    /// interrupted, any snapshot written so far is ignored.
+    /// Marks a directory returned by [`Directory::create`] as being formatted. If formatting is interrupted, the
+    /// directory then still counts as blank, even if it already holds a snapshot.
     pub fn begin_format(&self) -> Result<(), DirectoryError> {
         perform(formatting::mark(&self.path))
     }
@@ -464,7 +464,7 @@ enum Contents {
     /// A formatted directory without a segment. No node has sent a message while using it, because a node creates a
     /// segment before its first message.
     Unused(Identity),
-    /// The directory of a node, or what is left of it.
+    /// A directory that a node has used. It may be damaged.
     Used,
     /// Unrelated files, with the name of one of them.
     Foreign(String),
@@ -502,7 +502,7 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     // The root of a file system contains `lost+found`.
     let known_names = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
     let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
-    // Segments without an identity mean a damaged node, not a blank directory.
+    // Data files without an identity come from a damaged node. They count as foreign, so nothing formats them.
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }
 

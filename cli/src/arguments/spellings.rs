@@ -1,5 +1,5 @@
-//! The spellings of `etcdctl` and `redis-cli`. A spelling with a clear meaning in Ios is translated before the command
-//! line is parsed. Every other spelling gets an error that suggests the Ios alternative.
+//! Commands and options as `etcdctl` and `redis-cli` spell them. A spelling with a clear meaning in Ios is translated
+//! before the command line is parsed. Every other spelling gets an error that suggests the Ios alternative.
 //!
 //! A mere synonym for a command or an option is not listed here: it is a `clap` alias.
 
@@ -65,7 +65,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("make-mirror", "to copy a running etcd and follow its changes: ios import --etcd http://HOST:PORT"),
     ("member promote", "to give a vote to a member that has joined: ios member add ID"),
     ("member update", "to change the addresses of a member: ios member move ID --peer HOST:PORT"),
-    // The ids that etcdctl prints are not those of Ios, so a number could mean either of two members.
+    // The ids that etcdctl prints are not those of Ios, so a translated id might name the wrong member.
     ("move-leader", "use the member id that ios status prints: ios transfer --to n2"),
     ("snapshot restore", "for each member: ios restore FILE --id ID --config ios.toml --data DIRECTORY"),
     ("snapshot|save|bgsave", "to save the state: ios backup FILE"),
@@ -94,10 +94,6 @@ const ADVICE: &[(&str, &str)] = &[
     ("config get|set", "use ios config show for a file, and ios cluster show or ios cluster set for the cluster"),
     ("cluster info|nodes", "use ios status, or ios member ls"),
     ("shutdown", "a member stops cleanly on SIGTERM, for example by systemctl stop ios"),
-    // Commands of `ios-chaos`.
-    ("chaos", "that is the program ios-chaos: cargo run --release -p iosdb-chaos -- --help"),
-    ("bench abuse", "that is ios-chaos abuse: cargo run --release -p iosdb-chaos -- abuse"),
-    ("bench overload", "that is ios-chaos overload: cargo run --release -p iosdb-chaos -- overload"),
 ];
 
 /// Rows of (commands, `etcdctl` option, Ios equivalent). `None` drops the option, because Ios behaves that way by

@@ -8,15 +8,6 @@ fn the_clap_definition_is_consistent() {
     Arguments::command().debug_assert();
 }
 
-#[test]
-fn defaults_shown_in_the_help_are_correct() {
-    // The line breaks of the help are removed before comparing.
-    let help = Arguments::command().render_help().to_string();
-    let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-    let attempts = iosdb_core::client::ClientOptions::default().suggest_election_after;
-    assert!(help.contains(&format!("0 for never [default: {attempts}]")), "{help}");
-}
-
 fn parse(line: &str) -> Result<Arguments, String> {
     let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
     Arguments::parse_from(&words, &[]).map_err(|error| error.to_string())
@@ -94,7 +85,7 @@ fn member_ids_accept_the_n_prefix() {
 }
 
 #[test]
-fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
+fn etcdctl_and_redis_cli_spellings_parse_like_their_ios_equivalents() {
     for (line, equivalent) in [
         ("set k v", "put k v"),
         ("-o json --timeout 1s SET k v", "-o json --timeout 1s put k v"),

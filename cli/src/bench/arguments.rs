@@ -150,8 +150,6 @@ pub struct LoadOptions {
 
 fn persistence(text: &str) -> Result<Persistence, String> {
     let named = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
-    named.map(|(_, persistence)| persistence).ok_or_else(|| match Persistence::replacement_for(text) {
-        Some(mode) => format!("use {mode} instead"),
-        None => format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", ")),
-    })
+    let choices = || format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", "));
+    named.map(|(_, persistence)| persistence).ok_or_else(choices)
 }

@@ -8,7 +8,7 @@
 //!
 //! If the command line specifies no cluster, a temporary one is started ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are
-//! counted separately and never as throughput.
+//! counted separately, and do not add to the throughput.
 
 pub mod arguments;
 mod probe;
@@ -112,9 +112,9 @@ fn with_cluster(
     load: &LoadOptions,
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
-    // The load imitates applications, which send only the name of their program. So the login and host name that `ios`
-    // normally sends are left out.
-    let client = ClientOptions { program: String::new(), ..client_options(global) };
+    // The load imitates applications, which send only the name of their program. `ios` normally also sends the login
+    // and the host name, so those are left out here.
+    let client = ClientOptions { program: String::new(), ..client_options() };
     if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;
         let cluster = local::start(&Addresses::with_free_ports(load.nodes)?, Persistence::default(), &directory)?;

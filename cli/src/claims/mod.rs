@@ -50,7 +50,7 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError
             let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
             hold(global, target, run, None)
         }
-        // `register::run` removes its key itself, so closing the client need not wait for the cluster.
+        // `register::run` removes its key itself, so a short timeout is enough for closing the client.
         ClaimCommand::Register(arguments) => {
             with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
@@ -88,7 +88,7 @@ fn with_store(
 fn connect(global: &Global) -> Result<Store, CommandError> {
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
-    let mut options = client_options(global);
+    let mut options = client_options();
     options.program = client_name(Some(std::process::id()));
     Ok(Store::with_tls(endpoints, global.timeout.into(), options, tls())?)
 }

@@ -60,12 +60,13 @@ pub struct Example {
     #[arg(long, value_enum, default_value_t = Preset::Simple)]
     pub preset: Preset,
     /// Host name or IP address of each member, or one for all of them
-    #[arg(long = "host", alias = "hosts", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
+    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
     #[arg(default_value = "127.0.0.1")]
     pub hosts: Vec<String>,
 }
 
-/// The maximum number of members in an example. More members on one host would exhaust the default ports.
+/// The maximum number of members in an example. With more members on one host, the client ports (from 8080)
+/// would overlap the peer ports (from 8090).
 const NODES_MAX: usize = 10;
 
 /// Parses a host, and formats it for use in `host:port`: an IPv6 address gets brackets.
@@ -147,8 +148,7 @@ fn to_text(file_name: &str, settings: &[ResolvedSetting], with_origins: bool) ->
                 if resolved.section == "member" { "[[member]]".to_owned() } else { format!("[{}]", resolved.section) };
             text += &format!("{blank}{heading}\n");
             if with_origins && resolved.section == "cluster" {
-                text +=
-                    "# These only bootstrap a cluster. Later its data directories decide: see `ios cluster show`.\n";
+                text += "# Used only to bootstrap a cluster. For the current values, see `ios cluster show`.\n";
             }
             current_table = Some((resolved.section, resolved.table_line));
         }
@@ -204,6 +204,7 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
+    // A port is open if it accepts connections without TLS.
     let is_open = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
     let unencrypted = file.members.iter().flat_map(|member| {
         let for_peers = Some(member.peer_listen_address()).filter(|_| is_open(file.tls.for_peers(member.id)));

@@ -5,7 +5,6 @@
 use super::{
     members::check_member,
     settings::{Draft, SETTINGS, Setting, in_section, sections},
-    tls::new_name,
 };
 use iosdb_core::closest_name;
 use std::fmt;
@@ -70,7 +69,7 @@ pub(super) struct Document<'t> {
 type Value<'t> = Spanned<DeValue<'t>>;
 
 impl<'t> Document<'t> {
-    /// `file` is the name of `text` in errors.
+    /// `text` is the content of the file. `file` is the file name that errors show.
     pub fn new(file: &'t str, text: &'t str, variables: &'t [(String, String)]) -> Self {
         Self { file, text, variables, resolved_settings: Vec::new() }
     }
@@ -119,8 +118,8 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
                 }
-                // Keys of `[[member]]` have no defaults, so a missing key is an error unless it is optional. For an
-                // optional key that is not set, `write` returns `None`.
+                // Keys of `[[member]]` have no defaults, so a missing key is an error unless it is optional. `write`
+                // tells the two kinds apart: it returns `Some` for a required key, and `None` for an optional one.
                 (None, None) if section == "member" && (setting.write)(draft).is_some() => {
                     let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
                     return Err(self.error_at(table_line, message));
@@ -149,10 +148,9 @@ impl<'t> Document<'t> {
         let Some((key, _)) = table.iter().find(|(key, _)| !known.contains(&key.get_ref().as_ref())) else {
             return Ok(());
         };
-        let hint = match (new_name(key.get_ref()), closest_name(key.get_ref(), known.iter().copied())) {
-            (Some(name), _) => format!("it is now {name} in [tls], and covers all addresses for clients"),
-            (None, Some(near)) => format!("did you mean \"{near}\"?"),
-            (None, None) => format!("known here: {}", known.join(", ")),
+        let hint = match closest_name(key.get_ref(), known.iter().copied()) {
+            Some(near) => format!("did you mean \"{near}\"?"),
+            None => format!("known here: {}", known.join(", ")),
         };
         Err(self.error_at(Some(self.line_of(key.span().start)), format!("{}; {hint}", message_for(key.get_ref()))))
     }
@@ -166,8 +164,8 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// An error located at the line or variable of the first of `keys` that is set explicitly. Each of `keys` has the
-    /// form `key` or `section.key`.
+    /// Creates an error about the settings `keys`, each written as `key` or `section.key`. The error points to the
+    /// first of them that is set explicitly: to its line in the file, or to its variable.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
         let explicit = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {
@@ -206,9 +204,6 @@ fn variable_hint(name: &str) -> Option<String> {
     let suggest = |setting: &Setting| format!("did you mean {}?", setting.variable());
     match name.split_once('_') {
         Some(("member", _)) => None,
-        Some(("node", key)) if new_name(key).is_some() => {
-            in_section("tls").find(|it| Some(it.key) == new_name(key)).map(suggest)
-        }
         Some((section, key)) if sections().contains(&section) => {
             let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
             let near =

@@ -25,7 +25,6 @@ use super::{
     values::quoted,
 };
 use crate::shell_commands;
-use iosdb_server::Persistence;
 use std::path::Path;
 
 /// Sections that identify a file of the prototype. `unsafe` is omitted because `ios.toml` has it too.
@@ -254,9 +253,7 @@ impl Translation {
             "MaxBatch" => self.add_max_batch(entry, all)?,
             "Name" | "Application" => self.add_application(entry)?,
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
-                let instead =
-                    if entry.key == "BeforeForce" { "is now the option --before-force" } else { "has no equivalent" };
-                self.cluster.push(Line { text: format!("# {} {instead}", entry.key), source_line: entry.line });
+                self.cluster.push(Line { text: format!("# {} has no equivalent", entry.key), source_line: entry.line });
             }
             "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", boolean()?),
             "PersistenceMode" => match persistence(entry)? {
@@ -268,7 +265,8 @@ impl Translation {
         Ok(())
     }
 
-    /// Without a `BatchInterval` the prototype put one request in each batch, and `MaxBatch` had no effect.
+    /// Converts `MaxBatch`. In the prototype it had no effect without a `BatchInterval`: each batch then held one
+    /// request.
     fn add_max_batch(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let interval = all.iter().find(|entry| entry.key == "BatchInterval");
         let has_interval = interval.map_or(Ok(0), |interval| interval.number(0, 3_600_000))? > 0;
@@ -303,9 +301,10 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
     match entry.text()? {
         mode @ ("none" | "dsync" | "direct") => Ok(mode),
-        mode => {
-            Persistence::replacement_for(mode).ok_or_else(|| entry.invalid_value("none, fsync, dsync, osync or direct"))
-        }
+        // These modes of the prototype also sync the timestamps of files, which costs a write and protects nothing.
+        "fsync" => Ok("dsync"),
+        "osync" | "o_sync" => Ok("odsync"),
+        _ => Err(entry.invalid_value("none, fsync, dsync, osync or direct")),
     }
 }
 
@@ -314,6 +313,7 @@ mod tests {
     use super::*;
     use expect_test::{Expect, expect};
     use iosdb_core::{Delegate, Participant, Span, Thrifty};
+    use iosdb_server::Persistence;
 
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";
 
@@ -321,7 +321,7 @@ mod tests {
         ClusterFile::parse("ios.toml", &convert("server.conf", text).unwrap()).unwrap()
     }
 
-    /// Checks that `error` is the result both of converting `text` and of loading it as a configuration.
+    /// Checks that converting `text` fails with `error`, and that loading `text` as a configuration fails the same way.
     fn check(text: &str, error: Expect) {
         let refused = ClusterFile::parse("server.conf", text).unwrap_err();
         assert_eq!(convert("server.conf", text).unwrap_err(), refused);
@@ -519,7 +519,7 @@ PersistenceMode = osync
         let file = ClusterFile::parse("ios.toml", &client).unwrap();
         assert_eq!(file.members.len(), 2);
         assert!(client.contains("# The application dummy is gone"), "{client}");
-        assert!(client.contains("# Timeout has no equivalent\n") && client.contains("--before-force\n"), "{client}");
+        assert!(client.contains("# Timeout has no equivalent\n") && client.contains("# BeforeForce has"), "{client}");
         check(
             &format!("[addresses]\naddress = 127.0.0.1:8080\naddress = 127.0.0.1:8081\n{parameters}"),
             expect![

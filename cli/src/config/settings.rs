@@ -67,12 +67,12 @@ settings! {
     quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
     /// How many log indexes may be in flight: index i is proposed only when all up to i - `window` are committed.
     window: number() => cluster.window, Change::Window;
-    /// Leader leases: the leader serves reads alone for a bounded time, and relies on clocks.
+    /// Leader leases: for a bounded time, the leader serves reads without asking a quorum. This relies on clocks.
     lease: values::lease() => cluster.lease, Change::Lease;
     /// A client session expires after this much log time without a request. In a running cluster it can only grow.
     session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
     /// A fixed limit of the history: above this many bytes, the store discards its oldest revisions. By default,
-    /// `history_time` and `memory` in `[node]` compact it long before.
+    /// `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
     history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
     /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
     /// no-ops first.
@@ -108,7 +108,7 @@ settings! {
     ["node"]
     /// With "auto", a member whose data directory is empty joins the running cluster and takes the vote of its old
     /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
-    /// a lost disk, and the real one would lose its vote permanently.
+    /// a lost disk, and the intact old disk would lose its vote permanently.
     replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
     /// With `replace = "auto"`, a new disk takes the vote once a quorum of the other members has not heard from the
     /// old disk for this long.
@@ -134,14 +134,15 @@ settings! {
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
-    /// The most calls of etcd clients in progress, for each of `threads`. A stream of watches or keep-alives is one
-    /// call.
+    /// The maximum number of etcd calls in progress per worker thread (see `threads`). A stream of watches or
+    /// keep-alives is one call.
     calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
     /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may have
     /// 512 KiB more. Set it on all members.
     max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
         => file.limits.request_bytes;
-    /// The most compares in a transaction of etcd, and the most operations in each branch, like etcd's `--max-txn-ops`.
+    /// The maximum number of compares in an etcd transaction, and of operations in each branch, like etcd's
+    /// `--max-txn-ops`.
     max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
     /// them. Deletions, leases and reads go on. The default is almost half of `memory`.
@@ -149,7 +150,7 @@ settings! {
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     explicit_commit: boolean() => file.options.explicit_commit;
     /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
-    thrifty: values::thrifty() => file.options.thrifty;
+    thrifty: parsed("\"auto\", \"on\" or \"off\"") => file.options.thrifty;
     /// Which members run phase 2 for this member while it leads.
     delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
         => file.options.delegate;
@@ -172,7 +173,7 @@ settings! {
     reads_max: number() => file.options.reads_max;
     /// The threshold of the slow request log, which shows the time of each phase. Zero turns it off.
     slow_request: duration() => file.options.slow_request;
-    /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
+    /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
     snapshot_interval: number() => file.options.snapshot_interval;
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least that
@@ -181,17 +182,17 @@ settings! {
     /// too, if the discarded history is at least this size and at least half the size of the remaining state. Zero
     /// turns both rules off.
     snapshot_growth: size() => file.options.snapshot_growth;
-    /// The maximum number of batches in the log. At half of it a snapshot is taken. At the limit, the leader refuses
-    /// writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written while a
-    /// snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
+    /// The maximum number of batches in the log. At half of this limit, a snapshot is taken. At the limit, the leader
+    /// refuses writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written
+    /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
     length: number() => file.options.length;
-    /// Like `length`, but in bytes. It bounds disk space and restart time. Below four times the size of the state,
-    /// it causes extra snapshots.
+    /// Like `length`, but in bytes. It bounds disk space and restart time. A limit below four times the size of the
+    /// state causes extra snapshots.
     length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
     snapshot_block: size() => file.options.snapshot_block;
-    /// The highest cluster level (feature version) that this member supports. Below the default, the member behaves
-    /// like an older version, so that a rolling upgrade can be rolled back.
+    /// The highest cluster level (feature version) that this member supports. With a level below the default, the
+    /// member behaves like an older version, so that a rolling upgrade can be rolled back.
     level: number() => file.options.level;
 
     ["tls"]
@@ -203,8 +204,8 @@ settings! {
     key: path().optional() => file.tls.key;
     /// Certificate authorities, as PEM. A client that uses TLS then needs a certificate from one of them.
     client_ca: path().optional() => file.tls.client_ca;
-    /// With "require", the default, clients must use TLS. The other two also serve any client without it. With
-    /// "accept", the list of members for etcd clients still has `http://`.
+    /// With "require", the default, clients must use TLS. With "accept" or "prefer", the member also serves any client
+    /// without TLS. With "accept", the list of members for etcd clients still has `http://`.
     clients: values::tls_mode().optional() => file.tls.clients;
     /// The certificate that this member presents to other members, as PEM. It must be valid for the host of its `peer`
     /// address, as a server and as a client.
@@ -214,17 +215,17 @@ settings! {
     /// The certificate authorities of the members, as PEM.
     peer_ca: path().optional() => file.tls.peer_ca;
     /// The common names that the certificate of a member may have. Required if `peer_ca` and `client_ca` share an
-    /// authority. A certificate with one of these names stands for no user.
+    /// authority. A certificate with one of these names does not authenticate a user.
     peer_names: values::names().optional() => file.tls.peer_names;
-    /// With "require", the default, other members must use TLS. The other two also serve anyone without it. With
-    /// "accept", this member still connects without TLS.
+    /// With "require", the default, other members must use TLS. With "accept" or "prefer", the `peer` address also
+    /// serves anyone without TLS. With "accept", this member still connects without TLS.
     peers: values::tls_mode().optional() => file.tls.peers;
     /// A file with an id and a host on each line. These members may join although the cluster does not list them.
     admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;
     /// Lets addresses that do not require TLS listen beyond loopback, and accept passwords. Anyone in that network can
-    /// read the traffic, and use a `peer` address without TLS to read and write all data.
+    /// read the traffic. If a `peer` address does not require TLS, they can also read and write all data.
     insecure: boolean() => file.tls.insecure;
 
     ["timing"]
@@ -243,7 +244,7 @@ settings! {
     /// The maximum number of records in one segment. Each needs a slot in the id table.
     segment_records: number() => file.options.journal.segment_records;
     /// When a record is acknowledged: after the sync of its data ("lazy"), or after a second sync of its slot in the
-    /// id table ("eager"), with which recovery can locate corruption in the newest records too.
+    /// id table ("eager"). With "eager", recovery can locate corruption in the newest records too.
     seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
     /// Pending slots of the id table are written on their own after this long without a group commit. Under continuous
     /// load, they are written as part of a group commit once they have waited four times as long.

@@ -202,13 +202,6 @@ fn unsynced_writes_need_the_unsafe_section() {
         "[unsafe]\npersistence = \"odsync\"",
         expect![[r#"ios.toml:2: persistence in [unsafe] must be "none": "odsync" is unknown"#]],
     );
-    check_with_members(
-        "[journal]\npersistence = \"fsync\"",
-        expect![[
-            r#"ios.toml:2: persistence in [journal] must be "dsync", "odsync" or "direct" ("none" only in [unsafe]): use "dsync" instead, which is as safe"#
-        ]],
-    );
-    assert_eq!(Persistence::replacement_for("osync"), Some("odsync"));
 }
 
 #[test]
@@ -410,12 +403,12 @@ fn members_need_distinct_ids_and_addresses() {
 }
 
 #[test]
-fn thrifty_is_a_mode_or_a_boolean() {
+fn thrifty_has_three_modes() {
     let read = |value: &str| {
         let file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}[node]\nthrifty = {value}\n"));
         file.map(|file| file.options.thrifty).map_err(|error| error.message)
     };
-    for (value, thrifty) in [("true", Thrifty::On), ("false", Thrifty::Off), ("\"auto\"", Thrifty::Auto)] {
+    for (value, thrifty) in [("\"on\"", Thrifty::On), ("\"off\"", Thrifty::Off), ("\"auto\"", Thrifty::Auto)] {
         assert_eq!(read(value), Ok(thrifty));
     }
     expect![[r#"thrifty in [node] must be "auto", "on" or "off": "sometimes" is neither on, off nor auto"#]]
@@ -479,12 +472,10 @@ fn tls_keys_without_effect_are_refused() {
         ("[tls]\ncertificate = 'a'\nkey = 'b'\nrevoked = 'c'", "x:4: revoked in [tls] needs client_ca"),
         ("[tls]\npeer_certificate = 'a'\npeer_key = 'b'", "x:3: peer_key in [tls] needs peer_ca too"),
         ("[tls]\npeer_names = []", "x:2: peer_names in [tls] must be a list of one or more names"),
-        ("[node]\netcd_client_ca = 'a'", "it is now client_ca in [tls]"),
     ] {
         let error = ClusterFile::parse("x", &format!("{text}\n{MEMBERS}")).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     let with_variable = |name: &str| ClusterFile::parse_with("x", MEMBERS, &[(name.to_owned(), "a".to_owned())]);
-    assert!(with_variable("IOS_NODE_ETCD_KEY").unwrap_err().message.contains("did you mean IOS_TLS_KEY?"));
     assert!(["IOS_KEY", "IOS_CERT", "IOS_CERT_KEY", "IOS_CACERT"].into_iter().all(|name| with_variable(name).is_ok()));
 }

@@ -27,7 +27,7 @@ pub struct TlsTable {
 }
 
 impl TlsTable {
-    /// Rejects a key that depends on another key which is not set. The error holds the offending key and a message.
+    /// Rejects a key that is set without another key that it needs. The error holds the offending key and a message.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let certificate = ("certificate", self.certificate.is_some());
         let key = ("key", self.key.is_some());
@@ -87,9 +87,4 @@ impl TlsTable {
             peers: Some(PeerRules { names, admitted: self.path(id, &self.admitted) }),
         })
     }
-}
-
-/// The name in `[tls]` of a key that earlier versions had in `[node]`.
-pub(super) fn new_name(key: &str) -> Option<&str> {
-    key.strip_prefix("etcd_").filter(|name| ["certificate", "key", "client_ca"].contains(name))
 }

@@ -1,6 +1,6 @@
 //! The types of settings: which values each accepts, and how a value is written in TOML.
 
-use iosdb_core::{Lease, NodeId, Span, Thrifty, units};
+use iosdb_core::{Lease, NodeId, Span, units};
 use iosdb_net::tls::TlsMode;
 use iosdb_server::Persistence;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
@@ -9,7 +9,7 @@ use toml::de::DeValue;
 type Reader<T> = Box<dyn Fn(&DeValue<'_>) -> Result<T, String>>;
 type Writer<T> = Box<dyn Fn(&T) -> Option<String>>;
 
-/// The type of a setting whose field is a `T`. [`Setting`](super::settings::Setting) documents the three fields.
+/// The type of a setting that is stored as a `T`. [`Setting`](super::settings::Setting) documents the fields below.
 pub(super) struct ValueType<T> {
     expected: String,
     read: Reader<T>,
@@ -141,7 +141,7 @@ pub(super) fn path() -> ValueType<PathBuf> {
     ValueType::new("the path of a file in quotes", |value| string(value).map(PathBuf::from), write)
 }
 
-/// A list of names that is not empty.
+/// A list of one or more names.
 pub(super) fn names() -> ValueType<Vec<String>> {
     let read = |value: &DeValue<'_>| {
         let items = value.as_array().filter(|items| !items.is_empty()).ok_or_else(String::new)?;
@@ -176,19 +176,9 @@ pub(super) fn lease() -> ValueType<Option<Lease>> {
     ValueType::new("\"off\", or a duration and a maximum clock error, such as \"300ms/500ppm\"", read, write)
 }
 
-/// The type of `thrifty`. It also accepts a boolean for `"on"` or `"off"`.
-pub(super) fn thrifty() -> ValueType<Thrifty> {
-    let read = |value: &DeValue<'_>| switch(Thrifty::Off, Thrifty::On).read(value).or_else(|_| parse(string(value)?));
-    ValueType::new("\"auto\", \"on\" or \"off\"", read, as_string)
-}
-
 /// A persistence mode that is durable: any except `"none"`.
 pub(super) fn sync_mode() -> ValueType<Persistence> {
     let durable: Vec<_> = Persistence::ALL.into_iter().filter(|(_, mode)| *mode != Persistence::None).collect();
     let ValueType { read, write, .. } = choice(&durable);
-    let read = move |value: &DeValue<'_>| match value.as_str().and_then(Persistence::replacement_for) {
-        Some(mode) => Err(format!("use \"{mode}\" instead, which is as safe")),
-        None => read(value),
-    };
     ValueType::new("\"dsync\", \"odsync\" or \"direct\" (\"none\" only in [unsafe])", read, write)
 }

@@ -75,8 +75,8 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         Ok(arguments) => Some(program(words, arguments.command)),
         Err(help) if !help.use_stderr() => Some(ParsedLine::Help(help.to_string().trim_end().to_owned())),
         Err(_) if is_request || first == "if" => None,
-        // Errors in the store's own commands are left to the store's parser. For `etcdctl` and `redis-cli` commands,
-        // the command-line parser has better advice.
+        // Errors in the store's own commands are left to the store's parser. The next arm handles `etcdctl` and
+        // `redis-cli` commands, for which the command-line parser has better advice.
         Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
         Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
@@ -146,12 +146,11 @@ impl Program {
         let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
         // The read mode is not passed to `txn`, because a transaction that writes would refuse it.
         let reads = self.command.accepts_read_mode() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
-        let all: [(&[&str], Option<OsString>); 6] = [
+        let all: [(&[&str], Option<OsString>); 5] = [
             (&["--config"], global.config.clone().map(Into::into)),
             (&["--endpoints", "--config"], endpoints.map(Into::into)),
             (&["--timeout", "--command-timeout"], Some(global.timeout.to_string().into())),
             (&["--read", "--consistency"], global.read.filter(|_| reads).map(|mode| mode.to_string().into())),
-            (&["--before-force"], global.before_force.map(|attempts| attempts.to_string().into())),
             (&["--log", "--debug"], global.log.clone().map(Into::into)),
         ];
         let inherited = all.into_iter().filter(|(names, _)| !line_sets(names));
@@ -159,7 +158,8 @@ impl Program {
     }
 }
 
-/// Maps the exit status of a command to the exit code that its line contributes to a piped session.
+/// Maps the exit status of a command to the result of its line. When the lines come from a pipe, their results decide
+/// the client's own exit code.
 fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let is_long_running =

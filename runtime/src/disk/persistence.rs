@@ -34,16 +34,6 @@ impl Persistence {
         named.expect("every mode has a name").0
     }
 
-    /// If `name` is an obsolete mode, from earlier versions or the prototype, returns the name of its replacement. The
-    /// obsolete modes also synced file timestamps, which cost a write and protected nothing.
-    pub fn replacement_for(name: &str) -> Option<&'static str> {
-        match name {
-            "fsync" => Some(Persistence::Dsync.name()),
-            "osync" | "o_sync" => Some(Persistence::Odsync.name()),
-            _ => None,
-        }
-    }
-
     /// The `open` flags for a file that is written through the page cache.
     pub(super) fn flags(self) -> OFlags {
         match self {
@@ -52,7 +42,7 @@ impl Persistence {
         }
     }
 
-    /// Makes written data durable, in a file opened with the [flags](Persistence::flags) of this mode.
+    /// Makes written data durable. The file must have been opened with the [flags](Persistence::flags) of this mode.
     pub(super) fn sync(self, file: &File) -> io::Result<()> {
         match self {
             Persistence::Dsync | Persistence::Direct => file.sync_data(),

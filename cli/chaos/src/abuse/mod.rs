@@ -66,7 +66,7 @@ pub struct AbuseOptions {
     #[arg(long, value_name = "PER_SECOND", default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rate: u64,
-    /// Number of measurements, each without and then with the abusive connections
+    /// Number of turns. Each turn measures first without and then with the abusive connections
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub turns: u32,
     /// Seconds of each measurement
@@ -189,7 +189,7 @@ fn plan(global: &Global, bench: &AbuseOptions) -> Plan {
         read: global.read.unwrap_or_default(),
         timeout: global.timeout,
         endpoints: global.endpoints.clone(),
-        client: client_options(global),
+        client: client_options(),
     }
 }
 

@@ -50,7 +50,7 @@ pub struct OverloadOptions {
     #[arg(long, value_name = "BYTES", default_value_t = 32_768)]
     #[arg(value_parser = iosdb::options::size::<1024, 1_000_000>)]
     pub value_size: u32,
-    /// Seconds to measure each step. A warm-up as long as --timeout comes first, in which the queues fill
+    /// Seconds to measure each step. Before that, the queues fill during a warm-up that lasts as long as --timeout
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = iosdb::options::seconds::<600>)]
     pub seconds: u32,
     /// Draw goodput and latency into this SVG file
@@ -95,7 +95,7 @@ fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledClus
         |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("create a client", error));
     let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);
     reader.put(b"begin", b"").map_err(no_answer_error)?;
-    let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
+    let mut writers = Writers::new(&endpoints, client_options(), bench.value_size as usize)?;
     let window = Span::secs(bench.seconds.into());
     cluster.limit(Some(bench.mbits * 1_000_000 / 8))?;
     let capacity = writers.measure_capacity(window)?;
