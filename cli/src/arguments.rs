@@ -28,6 +28,9 @@ use clap_complete::Shell;
 use iosdb_core::{NodeId, Span, closest_name};
 use std::{ffi::OsString, path::PathBuf};
 
+/// The help is wrapped at this column, even on a wider terminal.
+const HELP_WIDTH: usize = 110;
+
 const EXAMPLES: &str = "\
 Examples:
   ios dev -n 3                                    run a cluster of three members on this machine
@@ -63,7 +66,7 @@ Exit codes:
 
 /// A replicated key-value store that keeps small, important data consistent on several machines.
 #[derive(Parser, Debug)]
-#[command(name = "ios", version, before_help = EXAMPLES, after_help = EXIT_CODES, max_term_width = 110)]
+#[command(name = "ios", version, before_help = EXAMPLES, after_help = EXIT_CODES, max_term_width = HELP_WIDTH)]
 pub struct Arguments {
     #[command(flatten)]
     pub global: Global,
@@ -240,7 +243,7 @@ pub enum Command {
     /// Show or change the configuration of the running cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// List the members, or replace a lost disk
+    /// List, add, remove or move members, or replace a lost disk
     #[command(subcommand)]
     Member(MemberCommand),
     #[command(flatten)]
@@ -274,6 +277,9 @@ pub enum Command {
         /// The shell to complete for
         shell: Shell,
     },
+    /// Write the man pages into a directory, for packages
+    #[command(hide = true)]
+    Manual { directory: PathBuf },
     /// Measure disks, writes, and a cluster under load
     #[command(subcommand)]
     Bench(Bench),

@@ -37,8 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
 /// The offset from a member's client port to its HTTP port.
 const HTTP_PORT_OFFSET: u16 = crate::config::HTTP_PORT - crate::config::CLIENT_PORT;
-/// The offset from a member's client port to its etcd port, if `--base-port` is not the default. Otherwise the members
-/// use the first free ports from 2379 on.
+/// The offset from a member's client port to its etcd port. It applies only with a non-default `--base-port`. With the
+/// default base port, the etcd ports are the first free ports from 2379 on.
 const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
 
 #[derive(Args, Clone, Debug)]
@@ -124,8 +124,8 @@ impl DevCluster {
         };
     }
 
-    /// Fails if another process uses one of the ports. The error suggests free ports, but not with `--data`: a cluster
-    /// with data cannot change its ports.
+    /// Fails if another process uses one of the ports. The error suggests free ports unless `--data` is given,
+    /// because a cluster with data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
@@ -214,7 +214,7 @@ fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
     authority.issue_user(certificates::FIRST_USER, certificates::DAYS)
 }
 
-/// Writes `ios.toml`. If the file exists, it must describe the same cluster as `cluster`, which is then resumed.
+/// Writes `ios.toml`. If the file exists, the run resumes an earlier cluster, so the file must match `cluster`.
 fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {
@@ -381,6 +381,9 @@ fn announce(
         line(format_args!("first, for every command of ios:  {}", certificates::export_command(files)))?;
     }
     let config = quoted(&config.display().to_string());
+    if let Some(other) = crate::options::system_config() {
+        line(format_args!("first, because commands use {} by default:  export IOS_CONFIG={config}", other.display()))?;
+    }
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
     let (first_port, endpoints) = (crate::config::ETCD_PORT, etcd_endpoints(cluster));
@@ -406,7 +409,7 @@ fn etcd_endpoints(cluster: &DevCluster) -> String {
 }
 
 /// Whether a member is running, but denies the status request for lack of credentials.
-fn needs_a_user(member: &MemberProcess) -> bool {
+fn requires_credentials(member: &MemberProcess) -> bool {
     let target = Target { address: member.client.into(), tls: member.tls.clone() };
     ask_status(target, Span::millis(500)).is_err_and(|error| is_denial(&error.to_string()))
 }
@@ -423,7 +426,7 @@ fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, Comman
         if !ready && let Some(leader) = members.local_cluster.leader() {
             ready = true;
             line(format_args!("ready: n{leader} leads"))?;
-        } else if !ready && members.started().iter().all(needs_a_user) {
+        } else if !ready && members.started().iter().all(requires_credentials) {
             ready = true;
             line("ready: authentication is on. To wait for a leader:  ios health --wait --user NAME")?;
         }

@@ -12,6 +12,8 @@ pub mod options;
 mod backup;
 mod nonblocking_output;
 mod serve;
+mod systemd;
+mod manual;
 mod children;
 pub mod signals;
 mod shell_commands;
@@ -81,6 +83,11 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
+    // `ios dev` and `ios bench` ignore the system's configuration file. They start their own clusters, and must never
+    // put load on this machine's cluster unless the user asks for it.
+    if global.config.is_none() && !matches!(command, Some(Command::Dev(_) | Command::Bench(_))) {
+        global.config = options::system_config();
+    }
     start_tls(&mut global, &mut command)?;
     if command.as_ref().is_none_or(Command::connects) {
         global.login.apply()?;
@@ -124,6 +131,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
             output::data(&script)?;
             Ok(Exit::Ok)
         }
+        Command::Manual { directory } => manual::run(Arguments::command(), &directory),
         Command::Version => {
             let version = env!("CARGO_PKG_VERSION");
             match global.output {

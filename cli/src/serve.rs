@@ -12,7 +12,7 @@ use crate::{
     output::notice,
     serve_command::ServeCommand,
     shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
-    signals,
+    signals, systemd,
 };
 use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;
@@ -28,9 +28,9 @@ use std::{
     time::Duration,
 };
 
-/// The timeout of a graceful shutdown, in which the member transfers its leadership and finishes open requests. A
-/// shutdown takes longer only if the disk hangs. The timeout is below the 30 s after which many service managers kill
-/// a process.
+/// The time limit for a graceful shutdown, during which the member transfers its leadership and finishes open requests.
+/// A shutdown exceeds the limit only if the disk hangs. Many service managers kill a process after 30 s, so the limit
+/// is shorter than that.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
@@ -117,6 +117,7 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     let server = Server::start_with_doctor(config, empty_store(&file), doctor);
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
+    systemd::notify_ready(&format!("{id} has read its data and listens"));
     spawn_thread("free memory", allocator::return_free_memory)?;
     if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
         spawn_thread("new disk", move || disk.become_voter())?;
@@ -154,8 +155,8 @@ fn warn_if_readable_by_all(data: &Path) {
     }
 }
 
-/// Warns that a member without a configuration bootstraps a cluster of its own. A user who wanted to restart a member
-/// may have forgotten `--config`.
+/// Warns that this member bootstraps a cluster of its own, because it has no configuration file. The user may have
+/// meant to restart an existing member, and forgotten `--config`.
 fn warn_about_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
     let client = file.member(id).expect("checked by the caller").client_listen_address();
     tracing::warn!(
@@ -231,7 +232,8 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
             if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
         {
             Some(format!(
-                "\nIf this user should run the member, give it the data directory, as root:\n  {chown_command}"
+                "\nIf a service runs this member, repeat the command with sudo.\nOnly if this user should run the \
+                 member, give it the data directory, as root:\n  {chown_command}"
             ))
         }
         _ => None,
@@ -332,7 +334,7 @@ fn stop(stopper: &OnceLock<Stopper>) {
         nonblocking_output::exit(Exit::Ok as i32);
     };
     stopper.stop();
-    #[expect(clippy::disallowed_methods, reason = "this thread is there to wait")]
+    #[expect(clippy::disallowed_methods, reason = "this thread exists only to wait for the timeout")]
     let exit_after_timeout = || {
         std::thread::sleep(SHUTDOWN_TIMEOUT);
         notice("ios: the member does not stop, perhaps because its disk hangs; forcing it to exit");

@@ -41,7 +41,7 @@ pub fn start(member: &PolledMember) -> Advice {
         )
         .into(),
         (None, None) => {
-            "start the member that has this address, or correct the address: no member that answers knows it".into()
+            "start the member at this address, or correct the address (it is unknown to all reachable members)".into()
         }
     }
 }
@@ -73,8 +73,8 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
         // A service cannot be given further arguments, and no other process may use its directory.
         (Some(start), _) if is_service(&start.launch.start) => {
             let text = format!(
-                "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto as in \
-                 deploy/ios.service)"
+                "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto in \
+                 /etc/ios/ios.env)"
             );
             let replace_command =
                 format!("ios member replace {id} --endpoints {} --timeout 600s", other_endpoint(member, all));

@@ -3,8 +3,8 @@
 //! disk has been unreachable for `replace_after`.
 //!
 //! The directory is marked as joining before the member joins, and stays marked until the disk is a voter. So the
-//! replacement continues after a restart. Both a joining disk and an old disk that was replaced are learners. The old
-//! disk has no mark, so it never tries to become a voter again.
+//! replacement continues after a restart. An old disk that was replaced is a learner, just like a joining disk. But the
+//! old disk has no mark, so it never tries to become a voter again.
 //!
 //! A replacement is safe even if the old disk is still running: the leader changes the voters through the log, as for
 //! `ios member replace`. The wait for `replace_after` only gives the old disk time to come back.
@@ -22,6 +22,7 @@ use crate::{
     members::{PolledMember, ask_all, leader, statuses},
     options::{Global, Serve},
     serve_command::ServeCommand,
+    systemd,
 };
 use iosdb_client::driver::ask_status;
 use iosdb_core::{
@@ -43,7 +44,8 @@ const POLL_INTERVAL: Span = Span::millis(500);
 const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add its id and host to \
     the file that `admitted` in [tls] names, at every member";
 
-/// With `replace = "auto"`, fails on `--init` or on missing certificates, whether or not the directory is empty now.
+/// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
+/// if the members require them. The check applies even if the data directory is not empty now.
 pub fn check_options(
     global: &Global,
     serve: &Serve,
@@ -83,6 +85,7 @@ pub fn await_cluster(
     let is_blank =
         || Directory::is_blank(&config.data).map_err(|error| CommandError::server(ServerError::Directory(error)));
     let wait = || {
+        systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
         let mut wait_log = WaitLog::default();
         while is_blank()? {
             let members = ask_all(global)?;

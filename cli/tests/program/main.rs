@@ -56,6 +56,7 @@ mod signals;
 mod size;
 mod startup;
 mod store_commands;
+mod systemd;
 mod threads;
 mod tls;
 mod two_clusters;
