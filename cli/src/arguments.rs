@@ -198,6 +198,10 @@ pub enum Command {
         /// Check again until all is well, for at most this long [default: 60s]
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = span)]
         wait: Option<Span>,
+        /// Only ask whether the member with this `metrics` address is ready, as /readyz does. This needs no
+        /// certificate and commits nothing, so it suits the health check of a container
+        #[arg(long, value_name = "HOST:PORT", value_parser = crate::options::address, conflicts_with = "wait")]
+        probe: Option<String>,
     },
     /// Find current and imminent problems, and print how to solve each
     ///

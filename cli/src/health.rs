@@ -60,6 +60,24 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     })
 }
 
+/// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
+pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
+    let timeout = Some(Duration::from_nanos(global.timeout.0));
+    // Docker passes the proxy of its host to containers, and that proxy cannot reach their loopback addresses.
+    let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(timeout);
+    let response = config.build().new_agent().get(format!("http://{address}/readyz")).call();
+    let answer = response.and_then(|mut response| Ok((response.status(), response.body_mut().read_to_string()?)));
+    let (status, text) = answer.map_err(|error| {
+        let why = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
+        CommandError::new(Exit::Unreachable, why)
+    })?;
+    match global.output {
+        Some(Format::Json) => line(json!({"ready": status.is_success(), "answer": text.trim_end()})),
+        _ => text.lines().try_for_each(line),
+    }?;
+    Ok(if status.is_success() { Exit::Ok } else { Exit::Unhealthy })
+}
+
 fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), CommandError> {
     let health = ClusterHealth::check(global)?;
     let mut lines = health.lines();
@@ -73,7 +91,7 @@ fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), Comma
     Ok((health, lines))
 }
 
-/// Whether every endpoint is the wrong kind of port or fails with TLS, in which case waiting cannot help.
+/// Whether every endpoint has an error that waiting cannot fix: the wrong kind of port, or a TLS failure.
 fn have_permanent_errors(members: &[PolledMember]) -> bool {
     members.iter().all(PolledMember::has_permanent_error)
 }

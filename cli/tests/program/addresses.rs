@@ -30,6 +30,26 @@ fn malformed_endpoint_is_refused() {
 }
 
 #[test]
+fn health_probe_tells_whether_one_member_is_ready() {
+    let mut cluster = Cluster::prepare(3, "");
+    let metrics = format!("{}:7500", cluster.addresses[0]);
+    let probe = |cluster: &Cluster, format: &str| {
+        let mut command = cluster.command(&["health", "--probe", &metrics, "--output", format]);
+        code_and_text(command.env("HTTP_PROXY", "http://127.0.0.1:1").env_remove("NO_PROXY").env_remove("no_proxy"))
+    };
+    let (code, text) = probe(&cluster, "simple");
+    assert!(code == 6 && text.contains("ios serve --metrics"), "{code}: {text}");
+    cluster.start_member_with_setup(0, &format!("export IOS_METRICS={metrics}"));
+    eventually("the member answers that it is not ready", || probe(&cluster, "simple").0 == 8);
+    cluster.start_member(1);
+    cluster.start_member(2);
+    eventually("the member is ready", || probe(&cluster, "simple") == (0, "ok\n".to_owned()));
+    // Unlike `ios health`, the probe does not depend on all members.
+    cluster.kill(2);
+    eventually("the member is still ready", || probe(&cluster, "json").1.contains(r#""ready":true"#));
+}
+
+#[test]
 fn wrong_port_is_reported_without_waiting_for_the_timeout() {
     let mut cluster = Cluster::prepare(1, "");
     let metrics = std::net::SocketAddr::from((cluster.addresses[0], 7500));
