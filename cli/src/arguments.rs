@@ -1,5 +1,8 @@
 //! The command line of `ios`: every command, its options, and its help.
 
+mod groups;
+#[cfg(test)]
+mod reference;
 pub mod spellings;
 
 use crate::{
@@ -104,7 +107,13 @@ impl Arguments {
         let line = &spellings::translate(&command, line)
             .map_err(|advice| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{advice}\n")))?;
         let matches = command.try_get_matches_from_mut(line);
-        let matches = matches.map_err(|error| spellings::with_advice(&Self::command(), line, error))?;
+        let matches = matches.map_err(|error| match error.kind() {
+            // Only the help lists the commands in groups, so the groups are built only here.
+            ErrorKind::DisplayHelp => {
+                groups::with_groups(Self::command()).try_get_matches_from(line).err().unwrap_or(error)
+            }
+            _ => spellings::with_advice(&Self::command(), line, error),
+        })?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         // Endpoints take precedence over the configuration file, but `IOS_ENDPOINTS` must not override `--config`.
         let source = |option| matches.value_source(option);

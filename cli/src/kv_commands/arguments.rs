@@ -79,7 +79,7 @@ pub enum KvCommand {
         /// Key to look for
         key: OsString,
     },
-    /// Count keys
+    /// Count all keys, or those with a prefix
     #[command(before_help = "Examples:\n  ios count\n  ios count --prefix sessions/")]
     Count {
         /// Count only keys with this prefix. Many keys take several requests, all answered from the same state
@@ -264,7 +264,7 @@ fn lease(text: &str) -> Result<LeaseId, String> {
     text.parse().map_err(|_| "the id of a lease is a hexadecimal number, as `ios lease grant` prints it".to_owned())
 }
 
-/// The etcd that is imported, or exported to.
+/// The etcd cluster that `ios import` copies from, or that `ios export` copies to.
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
     /// The address of the etcd, in place of a file
@@ -295,8 +295,8 @@ fn put_lease(text: &str) -> Result<PutLease, String> {
     if text == "keep" { Ok(PutLease::Keep) } else { lease(text).map(PutLease::To) }
 }
 
-// `--prefix` is a flag, so both orders work: `ios get KEY --prefix`, as in `etcdctl`, and `ios get --prefix KEY`,
-// where the key looks like the option's value.
+// `--prefix` takes a value only after `=`. Otherwise it is a flag, so both orders work: `ios get KEY --prefix`, as in
+// `etcdctl`, and `ios get --prefix KEY`, where KEY only looks like the option's value.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Prefix {
     /// Treat the argument as a prefix, which selects all keys that begin with it
@@ -319,8 +319,8 @@ impl Prefix {
         }
     }
 
-    /// Like [`Self::of`], for a command whose argument is a prefix even without `--prefix`. The argument may be
-    /// missing: the prefix is then empty.
+    /// Like [`Self::of`], for a command whose argument is a prefix even without `--prefix`. If the argument is
+    /// missing, the prefix is empty.
     pub fn required<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
         match self.of(argument)? {
             None if self.as_prefix.is_some() => Err(CommandError::new(
