@@ -19,6 +19,11 @@ use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_net::clock::unix_ns;
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::utc;
+use std::{net::TcpStream, time::Duration};
+
+/// How long to wait when checking whether the member is running. Its address is normally on this machine, so a short
+/// wait is enough.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandError> {
     let config = connection::file(global)?;
@@ -34,6 +39,10 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
     let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
+    // Check whether the member is running before writing the data. A member that waits for its data directory closes
+    // its ports for a moment when the data appears.
+    let address = config.member(id).expect("checked by `member_id`").client_listen_address();
+    let is_running = accepts_connections(address);
     let mut origin = Origin::Empty;
     let write =
         || iosdb_server::restore(&data, id, &config.configuration, state, policy).map(|restored| origin = restored);
@@ -71,7 +80,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     }
     if config.members.len() > 1 {
         // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
-        // select a later state on the next member. So the hint names an absolute time or a revision.
+        // select a later state when the next member is restored. So the notice names an absolute time or a revision.
         let source = match (archive.location.is_folder(), arguments.at) {
             (false, _) => "from this file".to_owned(),
             (true, Some(Moment::Time(time))) => format!("with --at {time}"),
@@ -79,6 +88,18 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         };
         notice(format_args!("the cluster bootstraps when all its members have been restored {source} and started"));
     }
-    notice(format_args!("start this member: {}", command.text().unwrap_or_else(|| "ios serve".to_owned())));
+    let start = command.text().unwrap_or_else(|| "ios serve".to_owned());
+    if is_running {
+        notice(format_args!(
+            "a process listens at {address} already. If it is {id} and waits for this data directory, it continues by \
+             itself. Otherwise stop it, and run: {start}"
+        ));
+    } else {
+        notice(format_args!("start this member: {start}"));
+    }
     Ok(Exit::Ok)
+}
+
+fn accepts_connections(address: &str) -> bool {
+    connection::resolve(address).is_ok_and(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }

@@ -58,6 +58,23 @@ fn token(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+fn restore_advises_starting_the_member_only_if_it_is_not_running() {
+    let old = Cluster::start(1, "");
+    old.ios(&["put", "a", "1"]);
+    let file = back_up(&old, &[]);
+    let mut new = blank(2);
+    new.start_member_with_setup(0, "export IOS_NODE_REPLACE=auto");
+    eventually("n0 waits for its data", || new.log(0).contains("this member waits"));
+    let (_, waiting, _) = restore(&new, 0, &file, &[]);
+    assert!(waiting.contains("continues by itself") && !waiting.contains("start this member"), "{waiting}");
+    let (_, stopped, _) = restore(&new, 1, &file, &[]);
+    assert!(stopped.contains("start this member: "), "{stopped}");
+    new.start_member(1);
+    new.leader();
+    assert_eq!(new.ios(&["get", "a"]), "1\n");
+}
+
+#[test]
 fn restored_cluster_continues_above_old_revisions_and_tokens() {
     let old = Cluster::start(3, "");
     old.leader();
@@ -125,8 +142,8 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
         assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
         last = token_and_lease_id(cluster);
     };
-    // The standby is restored first but started last. Its first revision must depend on the time of its start, not on
-    // the time of the restore.
+    // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its
+    // start, not on the time of the restore.
     let mut standby = blank(1);
     assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
     let drill = restored(1, &newer, &[]);
@@ -202,7 +219,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
         let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&damaged)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
     };
-    // The first line of the file ends at this offset.
+    // `head` is the length of the first line, including its newline.
     let head = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let end = intact.len();
     for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
@@ -320,7 +337,7 @@ fn stale_backup_works_without_a_quorum() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    eventually("n2 has it", || cluster.status(2).is_some_and(|status| status.revision.0 == 2));
+    eventually("n2 has applied the put", || cluster.status(2).is_some_and(|status| status.revision.0 == 2));
     cluster.kill(0);
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
@@ -349,7 +366,7 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     let file = folder.join("all.ios");
     let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s", "--keep", "2"]);
     let mut series = command.stdout(Stdio::null()).spawn().unwrap();
-    eventually("there are two", || names().len() == 2);
+    eventually("there are two backups", || names().len() == 2);
     let first = names();
     eventually("newer ones take their place", || names().len() == 2 && names()[0] > first[1]);
     series.kill().unwrap();
@@ -454,7 +471,7 @@ fn interrupted_backup_leaves_no_partial_file() {
         let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s"]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
         let send = |signal| kill_process(Pid::from_child(&backup), signal).unwrap();
-        eventually("it is paused in the middle of a backup", || {
+        eventually("the command is paused in the middle of a backup", || {
             send(Signal::CONT);
             (0..1000).any(|_| has_partial_file()) && {
                 send(Signal::STOP);
@@ -466,8 +483,8 @@ fn interrupted_backup_leaves_no_partial_file() {
         assert_eq!(backup.wait().unwrap().signal(), Some(signal.as_raw()));
         assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", names(&folder));
     }
-    fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "of a power failure").unwrap();
-    fs::write(folder.join("film.1.part"), "of another program").unwrap();
+    fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "left by a power failure").unwrap();
+    fs::write(folder.join("film.1.part"), "written by another program").unwrap();
     cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
     let remaining = names(&folder);
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
@@ -510,7 +527,7 @@ fn backup_page_commands_work() {
     }
     new.leader();
     assert_eq!(new.ios(&["get", "greeting"]), "hello\n");
-    let periodic_backup = periodic_backup.replace("/backups/", "");
+    let periodic_backup = periodic_backup.replace("/var/backups/ios/", "");
     let help_arguments = periodic_backup.split_whitespace().skip(1).chain(["--help"]);
     assert_success(&Command::new(IOS).args(help_arguments).output().unwrap());
 }
