@@ -15,7 +15,10 @@ use authority::DAYS_MAX;
 use clap::{Args, Subcommand};
 use iosdb_core::{Caller, NodeId};
 use rustls::pki_types::ServerName;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The directory of the certificates, next to the configuration file.
 pub const DIRECTORY: &str = "tls";
@@ -35,7 +38,7 @@ pub struct Certificates {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
-    /// Make the authorities, the certificates of all members and that of the user root; print the table for ios.toml
+    /// Make the authorities, and certificates for all members and the user root; print the table for ios.toml
     #[command(before_help = "Example:\n  ios tls init --config ios.toml >> ios.toml")]
     Init(ForMembers),
     /// Make the certificate of a client
@@ -47,7 +50,7 @@ enum Action {
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Make new certificates for members, also for one that was just added to the configuration file
+    /// Make new certificates for members, including any that were just added to the configuration file
     #[command(before_help = "Examples:\n  ios tls renew --config ios.toml\n  ios tls renew 3 --config ios.toml")]
     Renew {
         /// Ids of the members [default: all]
@@ -90,7 +93,7 @@ fn host(text: &str) -> Result<String, String> {
 fn user(text: &str) -> Result<String, String> {
     Caller::ANONYMOUS.with_user(text).map_err(|error| error.to_string())?;
     if text.is_empty() || text.contains('/') {
-        return Err("the name of a user becomes that of a file, so it cannot be empty or have a /".to_owned());
+        return Err("a user name is used as a file name, so it cannot be empty or contain a /".to_owned());
     }
     if text.starts_with('n') && node(text).is_ok() {
         return Err("that is the name of a member; `ios tls renew` makes its certificates".to_owned());
@@ -108,10 +111,11 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             members.iter().try_for_each(|member| authority.issue_member(member, hosts, lifetime.days))?;
             let files = authority.issue_user(FIRST_USER, lifetime.days)?;
             let in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
-            data(tls_table(&in_table.map_err(|error| CommandError::system("find the directory", error))?).as_bytes())?;
+            let table = tls_table(&in_table.map_err(|error| CommandError::system("find the directory", error))?);
+            let advice = print_table(&table, global.config.as_deref())?;
             notice(format_args!(
-                "made {shown}. Add the printed table to ios.toml. Each member needs {shown}/trust and its own \
-                 directory, such as {shown}/{}.\nFor commands as {FIRST_USER}:  {}",
+                "made {shown}. {advice}. Each member needs {shown}/trust and its own directory, such as \
+                 {shown}/{}.\nFor commands as {FIRST_USER}:  {}",
                 members[0].id,
                 export_command(&files)
             ));
@@ -142,6 +146,21 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     }
     notice(format_args!("Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."));
     Ok(Exit::Ok)
+}
+
+/// Prints the table `[tls]`, and returns advice on the user's next step. The shell may append the table to the
+/// configuration file, so that file is read only after printing.
+fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
+    data(table.as_bytes())?;
+    // Read only a regular file: reading a pipe a second time could block.
+    let text = config.filter(|path| path.is_file()).and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
+    let name = config.unwrap_or(Path::new("ios.toml")).display();
+    Ok(match text.lines().filter(|line| line.trim_start().starts_with("[tls]")).count() {
+        0 => format!("Add the printed table to {name}"),
+        1 if text.contains(table) => format!("The table [tls] in {name} names these files"),
+        1 => format!("{name} has a table [tls] already, and members use only the files that it names"),
+        _ => format!("{name} has more than one table [tls] now: merge them"),
+    })
 }
 
 /// The shell command that exports the paths of the CA certificate, the client certificate and its key for `ios`.

@@ -24,6 +24,33 @@ fn native() -> Protocol {
 }
 
 #[test]
+fn init_advises_adding_the_tls_table_only_if_the_configuration_lacks_it() {
+    let cluster = Cluster::prepare(1, "");
+    for (arguments, advice) in [
+        ("--dir first", "Add the printed table to ios.toml"),
+        (">> ios.toml", "The table [tls] in ios.toml names these files"),
+        ("--dir second", "ios.toml has a table [tls] already"),
+        ("--dir third >> ios.toml", "ios.toml has more than one table [tls] now"),
+    ] {
+        run(&cluster, &format!("ios tls init --config ios.toml {arguments} 2> notices"));
+        let notices = std::fs::read_to_string(cluster.root.path().join("notices")).unwrap();
+        assert!(notices.contains(advice), "{arguments}: {notices}");
+    }
+}
+
+#[test]
+fn days_option_sets_the_expiry_date_of_a_certificate() {
+    let cluster = Cluster::prepare(1, "");
+    // A certificate holds its dates as digits. The date is computed twice, because midnight may pass in between.
+    let script = r#"ios tls init --config ios.toml > table
+        day() { date -ud '+3 days' +%y%m%d; }
+        before=$(day)
+        ios tls issue brief --days 3
+        grep -v -e ----- tls/users/brief.crt | base64 -d | grep -aqE "($before|$(day))[0-9]{6}Z""#;
+    run(&cluster, script);
+}
+
+#[test]
 fn all_client_ports_and_protocols_require_a_valid_certificate() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
@@ -142,9 +169,9 @@ fn non_loopback_listener_needs_tls_or_insecure_opt_in() {
         let mut cluster = Cluster::prepare(1, "");
         let everywhere = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
         let start = |cluster: &mut Cluster, more: &str| {
-            let starts = cluster.log(0).matches("taking requests").count();
+            let earlier_starts = cluster.log(0).matches("taking requests").count();
             cluster.start_member_with_setup(0, &format!("export {variable}={everywhere} {more}"));
-            starts
+            earlier_starts
         };
         let assert_starts = |cluster: &mut Cluster, more| {
             let before = start(cluster, more);
