@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-/// A client that increments one key with compare-and-set. It is given only the initial addresses of the members.
+/// A client that increments one key with compare-and-set. It is given only the addresses that the members have when it
+/// starts.
 pub struct Load {
     stop: Arc<AtomicBool>,
     client: JoinHandle<u64>,
@@ -144,6 +145,16 @@ fn every_member_moves_to_other_ports() {
     eventually("doctor advises the move", || doctor(&cluster).contains(&advice));
     cluster.ios(&["member", "move", "2", "--client", &new]);
     eventually("doctor no longer complains", || !doctor(&cluster).contains("wrong"));
+}
+
+#[test]
+fn members_and_quorum_system_change_together() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.leader();
+    assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
+    cluster.ios(&["member", "add", "1", "2", "--force", "--quorum", "weighted:2,1,1/q2=3/q1=2"]);
+    let shown = cluster.ios(&["cluster", "show"]);
+    assert!(shown.contains("weighted:2,1,1"), "{shown}");
 }
 
 #[test]
