@@ -31,6 +31,7 @@ mod ownership;
 mod etcd_import;
 mod etcd_metrics;
 mod etcd_watch;
+mod frozen;
 mod history;
 mod http;
 mod incident;

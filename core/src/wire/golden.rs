@@ -1,15 +1,16 @@
 //! Golden tests of the encoded bytes. A change of these bytes is a change of the format: consecutive versions of the
 //! program can then no longer communicate, and stored frames cannot be read.
+//!
+//! These bytes are frozen, so `UPDATE_EXPECT` does not rewrite them. A new message adds rows, and changes none.
 
 use super::{samples::*, *};
 use crate::message::PeerMessage;
 use alloc::{format, string::String, vec::Vec};
 use core::fmt::Debug;
-use expect_test::{Expect, expect};
 
 /// Compares `expected` with the frames of `messages` in hexadecimal: the head, then the body in rows. Large frames are
 /// skipped.
-fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
+fn check<M: Framed + Debug>(messages: &[M], expected: &str) {
     let mut text = String::new();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     for message in messages {
@@ -23,7 +24,8 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
             text += &format!("  {}\n", hex(row));
         }
     }
-    expected.assert_eq(&text);
+    let same = text.split_whitespace().eq(expected.split_whitespace());
+    assert!(same, "the frames differ from the frozen ones (see docs/compatibility.md). They are now:\n{text}");
 }
 
 /// The debug form of a message, starting at the name of its variant.
@@ -33,7 +35,8 @@ fn debug_from_variant(message: &impl Debug) -> String {
     body.trim_start_matches("Admin(").into()
 }
 
-/// The peer messages that the other golden tests leave out. `Promise` and `Entries` lose their last, large entry.
+/// The peer messages that the other golden tests leave out. The last entry of each `Promise` and `Entries` is removed,
+/// because `check` skips large frames.
 fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages
@@ -45,6 +48,9 @@ fn consensus_messages() -> Vec<PeerMessage> {
         if let PeerMessage::Entries { entries, .. } = message {
             entries.pop();
         }
+        if let PeerMessage::Batches { batches } = message {
+            batches[0].1 = batch(3);
+        }
     }
     messages
 }
@@ -52,7 +58,7 @@ fn consensus_messages() -> Vec<PeerMessage> {
 #[test]
 fn peer_message_encoding_is_stable() {
     let messages = consensus_messages();
-    let expected = expect![[r#"
+    let expected = "
         Hello b506010045000000000000009e82928786e979b1
           0001013f80808080808080808080808080801c0401ffffffffffffffffffffffffffffffffffff03
           0280808080808080808080808080801c0101ffffffffffffffffff0101
@@ -103,6 +109,9 @@ fn peer_message_encoding_is_stable() {
           1c0364623109696f7320736572766500000c2f7661722f6c69622f696f7300
         Standing b50601001800000000000000d0da831eddecf811
           1d0402090101076e303a3830393001076e303a3830383000
+        Batches b50601000400000042000000f37e362ef1702195
+          2101054202010000000000000001000000000000000000000000ffffffffffffffff01e803000000
+          000000030000000200000000000000010000000000000003000000787878
         ForwardChange b506010044000000000000000d6ef4058278427b
           24044dac020208060a00000704100003020100004000000080b09dc2df01808080808020086b762d
           73746f726501080101076e303a3830393001076e303a383038300001
@@ -112,15 +121,15 @@ fn peer_message_encoding_is_stable() {
           2600070003000104
         Survey b50601000700000000000000246e847440502d52
           26010701020102
-    "#]];
-    check(&messages, &expected);
+    ";
+    check(&messages, expected);
 }
 
 #[test]
 fn state_message_encoding_is_stable() {
     let mut messages = peer_messages();
     messages.retain(is_state_message);
-    let expected = expect![[r#"
+    let expected = "
         SnapshotAsk b50601000200000000000000ce37a92aa3b759cc
           1405
         SnapshotOffer b50601001c0000000000000053bc0f904c914e87
@@ -132,8 +141,8 @@ fn state_message_encoding_is_stable() {
           73747265616d
         Diverged b506010005000000000000004bcfb32f93044666
           1840edbd01
-    "#]];
-    check(&messages, &expected);
+    ";
+    check(&messages, expected);
 }
 
 /// Whether the message is about snapshots or about diverged state.
@@ -152,7 +161,7 @@ fn is_state_message(message: &PeerMessage) -> bool {
 fn read_message_encoding_is_stable() {
     let mut messages = peer_messages();
     messages.retain(is_read_message);
-    let expected = expect![[r#"
+    let expected = "
         HighWaterAsk b50601000300000000000000e84fc2215bad84b0
           11044d
         HighWater b5060100080000000000000094365ccfec53d96c
@@ -163,8 +172,8 @@ fn read_message_encoding_is_stable() {
           1b044d0106
         ReadIndex b50601000400000000000000a618dc54764125ee
           1b044d00
-    "#]];
-    check(&messages, &expected);
+    ";
+    check(&messages, expected);
 }
 
 fn is_read_message(message: &PeerMessage) -> bool {
@@ -181,7 +190,7 @@ fn is_read_message(message: &PeerMessage) -> bool {
 fn flow_control_message_encoding_is_stable() {
     let mut messages = peer_messages();
     messages.retain(is_flow_control_message);
-    let expected = expect![[r#"
+    let expected = "
         Forward b50601001100000042000000e2f1031141f5f2d4
           0f044d42ac0202010300d836ffffffff0f02010000000000000001000000000000000000000000ff
           ffffffffffffff01e803000000000000030000000200000000000000010000000000000003000000
@@ -204,8 +213,8 @@ fn flow_control_message_encoding_is_stable() {
           220480808080802005
         ProbeAck b5060100090000000000000047ab6cf130b7151a
           230480808080802005
-    "#]];
-    check(&messages, &expected);
+    ";
+    check(&messages, expected);
 }
 
 fn is_flow_control_message(message: &PeerMessage) -> bool {
@@ -224,7 +233,7 @@ fn is_flow_control_message(message: &PeerMessage) -> bool {
 
 #[test]
 fn client_request_encoding_is_stable() {
-    let expected = expect![[r#"
+    let expected = "
         Hello b5060200080000000000000017ff1cd185f18827
           8080808080200000
         Register b50602000800000000000000d7dae840448d5c77
@@ -278,14 +287,14 @@ fn client_request_encoding_is_stable() {
           808080808020000c0701
         Login b50602000f00000000000000b55569b4a8fa78e5
           808080808020000d03616461027077
-    "#]];
-    check(&requests(), &expected);
+    ";
+    check(&requests(), expected);
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "the lines are the expected bytes")]
 fn client_response_encoding_is_stable() {
-    let expected = expect![[r#"
+    let expected = "
         Welcome b506030005000000000000005588a8744b3204f9
           0005000102
         Registered b50603000b00000000000000dbacb84d7a2081b1
@@ -360,6 +369,6 @@ fn client_response_encoding_is_stable() {
           0d000501
         Survey b50603000300000004000000135d7bb72ededfae
           0e0504726f7773
-    "#]];
-    check(&responses(), &expected);
+    ";
+    check(&responses(), expected);
 }

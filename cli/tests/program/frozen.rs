@@ -1,0 +1,199 @@
+//! The formats are frozen: this program reads what earlier versions wrote, and still prints their JSON fields.
+//!
+//! `cli/tests/frozen/record` writes a folder for each level, once. `UPDATE_EXPECT` does not touch these files. If a
+//! test here fails, the program has broken a promise of `docs/compatibility.md`.
+
+use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text};
+use iosdb_core::{
+    Caller, INSIGHT_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
+    service::{Access, ApplyContext, Service},
+};
+use iosdb_store::Store;
+use serde_json::Value;
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// The folder of each level. Level 4 is the first that was released.
+fn folders() -> impl Iterator<Item = PathBuf> {
+    (INSIGHT_LEVEL..=NEWEST_LEVEL).map(|level| {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
+        assert!(folder.exists(), "level {level} is not recorded; run: cli/tests/frozen/record target/debug/ios");
+        folder
+    })
+}
+
+/// An `ios` command that runs as the user `root`. Its arguments are the words of `line`.
+fn command(cluster: &Cluster, line: &str) -> Command {
+    let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
+    command.envs([("IOS_USER", "root"), ("IOS_PASSWORD", "marker"), ("IOS_TIMEOUT", "20s")]);
+    command.current_dir(&cluster.root);
+    command
+}
+
+fn stdout(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert_success(&output);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Copies a folder, and decompresses its files.
+fn unpack(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            unpack(&from, &to);
+        } else {
+            let mut content = flate2::read::GzDecoder::new(File::open(from).unwrap());
+            io::copy(&mut content, &mut File::create(to.with_extension("")).unwrap()).unwrap();
+        }
+    }
+}
+
+/// The first difference that a script could notice. `new` may have further fields. Without `is_exact`, only the names
+/// and types of fields count.
+fn difference(old: &Value, new: &Value, is_exact: bool) -> Option<String> {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(name, old)| match new.get(name) {
+            Some(new) => Some(format!(".{name}{}", difference(old, new, is_exact)?)),
+            None => Some(format!(".{name} is missing")),
+        }),
+        (Value::Array(old), Value::Array(new)) if !is_exact || old.len() == new.len() => {
+            old.iter().zip(new).find_map(|(old, new)| Some(format!("[]{}", difference(old, new, is_exact)?)))
+        }
+        _ if old == new => None,
+        (Value::Null, _) | (_, Value::Null) if !is_exact => None,
+        _ if !is_exact && std::mem::discriminant(old) == std::mem::discriminant(new) => None,
+        _ => Some(format!(" was {old}, and is {new}")),
+    }
+}
+
+fn json_values(text: &str) -> Value {
+    serde_json::Deserializer::from_str(text).into_iter::<Value>().map(Result::unwrap).collect()
+}
+
+/// Runs the commands of a transcript, and compares their JSON with the recorded one.
+fn replay(cluster: &Cluster, transcript: &Path, is_exact: bool) {
+    for step in fs::read_to_string(transcript).unwrap().split("$ ios ").skip(1) {
+        let (line, old) = step.split_once('\n').unwrap();
+        let output = command(cluster, &format!("{line} --output json")).output().unwrap();
+        assert!(!output.stdout.is_empty(), "ios {line}: {}", String::from_utf8_lossy(&output.stderr));
+        let new = json_values(str::from_utf8(&output.stdout).unwrap());
+        assert_eq!(difference(&json_values(old), &new, is_exact), None, "{}: ios {line}", transcript.display());
+    }
+}
+
+/// Checks the keys, values and times to live. The ids of leases change with a restore or an import.
+fn assert_has_the_keys(cluster: &Cluster, folder: &Path) {
+    let keys = |export: &str| {
+        let mut lines = json_values(export.split_once('\n').unwrap().1);
+        lines.as_array_mut().unwrap().iter_mut().for_each(|line| _ = line.as_object_mut().unwrap().remove("lease"));
+        lines
+    };
+    // Wait until the member has started. `ios count` waits for that, but `ios export` does not.
+    stdout(&mut command(cluster, "count"));
+    let old = fs::read_to_string(folder.join("export.jsonl")).unwrap();
+    assert_eq!(difference(&keys(&old), &keys(&stdout(&mut command(cluster, "export"))), true), None);
+}
+
+fn assert_has_the_users(cluster: &Cluster) {
+    for user in ["a", "b"] {
+        let get = |key: &str| code_and_text(command(cluster, &format!("get {key}")).env("IOS_USER", user));
+        assert_eq!(get(&format!("{user}/number")), (0, "9\n".to_owned()));
+        assert!(get("other").1.contains("permission denied"));
+    }
+}
+
+#[test]
+fn data_directories_open_and_json_keeps_its_fields() {
+    for folder in folders() {
+        let mut cluster = blank(1);
+        unpack(&folder.join("data"), &cluster.data(0));
+        std::os::unix::fs::symlink(folder.join("archive"), cluster.root.path().join("archive")).unwrap();
+        assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
+        cluster.start_member(0);
+        assert_has_the_keys(&cluster, &folder);
+        assert_has_the_users(&cluster);
+        replay(&cluster, &folder.join("state.txt"), true);
+        replay(&cluster, &folder.join("output.txt"), false);
+    }
+}
+
+#[test]
+fn backups_and_archives_are_restored() {
+    for folder in folders() {
+        for source in ["backup", "backup.age --identity age-identity", "archive"] {
+            let mut cluster = blank(1);
+            let mut restore = command(&cluster, &format!("restore {source}"));
+            stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&folder));
+            cluster.start_member(0);
+            assert_has_the_keys(&cluster, &folder);
+            assert_has_the_users(&cluster);
+        }
+    }
+}
+
+#[test]
+fn exports_are_imported() {
+    for folder in folders() {
+        let cluster = Cluster::start(1, "");
+        cluster.leader();
+        cluster.ios(&["import", folder.join("export.jsonl").to_str().unwrap()]);
+        assert_has_the_keys(&cluster, &folder);
+    }
+}
+
+#[test]
+fn configuration_files_keep_their_meaning() {
+    for folder in folders() {
+        let file = folder.join("ios.toml");
+        let mut show = Command::new(IOS);
+        clean(&mut show);
+        let shown = stdout(show.args(["config", "show"]).arg(&file));
+        let parse = |text: &str| serde_json::to_value(text.parse::<toml::Table>().unwrap()).unwrap();
+        assert_eq!(difference(&parse(&fs::read_to_string(file).unwrap()), &parse(&shown), true), None);
+    }
+}
+
+/// Requests and replies must not change, because logs and the messages of clients contain them. Fingerprints must not
+/// change, because members of different versions compare them during an upgrade.
+#[test]
+fn requests_of_the_store_keep_their_replies_and_fingerprints() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (mut store, caller) = (Store::default(), Caller::ANONYMOUS);
+    store.set_level(INSIGHT_LEVEL);
+    let steps = include_str!("../frozen/requests.txt").split("\n\n").skip(1);
+    for (step, index) in steps.zip(1..) {
+        let [name, request, recorded] = step.trim_end().splitn(3, '\n').collect::<Vec<_>>()[..] else {
+            panic!("{step}")
+        };
+        let (kind, request) = request.split_once(' ').unwrap();
+        let byte = |at| u8::from_str_radix(&request[at..at + 2], 16).unwrap();
+        let (request, mut reply): (Vec<u8>, _) = ((0..request.len()).step_by(2).map(byte).collect(), Vec::new());
+        let at = ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
+        store.set_time_of_day(UnixTime(1_800_000_000_000 + index));
+        store.advance(&at);
+        match kind {
+            "write" => store.check(Access::Write, &request).map(|()| store.apply(&at, &request, &mut reply)).unwrap(),
+            "read" => store.check(Access::Read, &request).map(|()| store.query(&request, &mut reply)).unwrap(),
+            "watch" => _ = store.events(&request, Revision(2).into(), usize::MAX, &mut reply),
+            _ => panic!("{step}"),
+        }
+        assert_eq!(format!("reply {}\nfingerprint {:016x}", hex(&reply), store.fingerprint()), recorded, "{name}");
+    }
+}
+
+#[test]
+fn the_comparison_notices_changed_fields_and_allows_new_ones() {
+    let compare = |new, is_exact| difference(&json_values(r#"{"a":[{"b":1}]}"#), &json_values(new), is_exact);
+    assert_eq!(compare(r#"{"a":[{"b":1,"c":2}],"d":3}"#, true), None);
+    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, false), None);
+    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, true).unwrap(), "[].a[].b was 1, and is 2");
+    assert_eq!(compare(r#"{"a":[{"b":"1"}]}"#, false).unwrap(), "[].a[].b was 1, and is \"1\"");
+    assert_eq!(compare(r#"{"a":[{"c":1}]}"#, false).unwrap(), "[].a[].b is missing");
+    assert!(compare(r#"{"a":[]}"#, true).is_some());
+}
