@@ -35,7 +35,8 @@ pub struct MemberProcess {
     pub data: PathBuf,
     /// Every run of the member appends its log to this file.
     pub log_file: PathBuf,
-    program: PathBuf,
+    /// The path of `ios`.
+    pub program: PathBuf,
     child: Option<Child>,
     /// The length of the log file in bytes at the last start.
     log_offset: usize,
@@ -87,7 +88,7 @@ impl MemberProcess {
         Ok(())
     }
 
-    /// The process id. `None` before the start, and after the exit status was taken.
+    /// The process id. `None` before the start, and after `exit_status`, `stop` or `kill` has reaped the process.
     pub fn pid(&self) -> Option<Pid> {
         self.child.as_ref().map(Pid::from_child)
     }
@@ -97,14 +98,14 @@ impl MemberProcess {
         kill_process(pid, signal).map_err(|error| LaunchError::cannot(format_args!("signal n{}", self.id), error))
     }
 
-    /// Takes the exit status if the process has ended. Then the member can be started again.
+    /// If the process has ended, reaps it and returns its exit status. Then the member can be started again.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status)
     }
 
-    /// Fails if the process has ended, unless its exit status has already been taken.
+    /// Fails if the process has ended, unless `exit_status`, `stop` or `kill` has already reported that.
     pub(crate) fn check(&mut self) -> Result<(), LaunchError> {
         let status = self.child.as_mut().and_then(|child| child.try_wait().ok()?);
         status.map_or(Ok(()), |status| Err(self.exit_error(status)))

@@ -1,0 +1,107 @@
+//! A rolling upgrade of a real cluster, from the program of the last release to the current one.
+//! `cli/compat/upgrade/run` builds the old program, and passes its path in `OLD_IOS`.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
+
+#[allow(dead_code, reason = "the tests in cli/tests/program use the rest")]
+#[path = "../../tests/fixture/mod.rs"]
+mod fixture;
+
+mod clients;
+mod cluster;
+
+use clients::{Clients, transaction_of_etcd};
+use cluster::Cluster;
+use fixture::{IOS, eventually};
+use iosdb_core::NEWEST_LEVEL;
+use std::path::{Path, PathBuf};
+
+fn old_program() -> PathBuf {
+    std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run").into()
+}
+
+/// Starts three members of the old program at its highest level, with TLS and the user `app`.
+fn start_old_cluster(old: &Path) -> Cluster {
+    let mut cluster = Cluster::new(old);
+    cluster.members.members().iter().for_each(|member| member.format().unwrap());
+    cluster.start(old);
+    for line in ["cluster upgrade", "user add root --no-password", "auth enable", "user add app --prefix app/"] {
+        cluster.ios(old, line);
+    }
+    cluster
+}
+
+/// Restarts a member with another program. While it is stopped, the member misses so many writes that it needs the
+/// snapshot of another member.
+fn replace_program(cluster: &mut Cluster, clients: &Clients, id: u8, program: &Path) {
+    let member = cluster.members.get_mut(id);
+    assert!(member.stop().unwrap().success(), "{}", member.log());
+    clients.await_writes(3 * cluster::SNAPSHOT_INTERVAL);
+    member.program = program.to_owned();
+    member.start(&[], &[]).unwrap();
+    eventually("it installs a snapshot", || member.log().contains("installed a peer's snapshot"));
+    cluster.ios(program, "health --wait");
+    eprintln!("n{id} runs {} after {} writes", program.display(), clients.writes());
+}
+
+/// Lets every member lead once, while all members take requests. So each program executes the entries of the other.
+fn rotate_leadership(cluster: &Cluster, clients: &Clients, old: &Path) {
+    for (leader, program) in (0..3).zip([old, IOS.as_ref(), old]) {
+        let (code, text) = cluster.try_ios(program, &format!("transfer --to {leader}"));
+        assert!(code == 0 || text.contains("leads already"), "{text}");
+        (0..3).for_each(|id| transaction_of_etcd(cluster, id));
+        clients.await_writes(20);
+    }
+}
+
+/// The user `app` can log in with its password, and has no more rights than before.
+fn assert_rights(cluster: &Cluster) {
+    let new = IOS.as_ref();
+    cluster.ios(new, &format!("put app/login 1 --user app:{}", cluster::PASSWORD));
+    let (code, text) = cluster.try_ios(new, &format!("put other 1 --user app:{}", cluster::PASSWORD));
+    assert!(code != 0 && text.contains("permission denied"), "{text}");
+}
+
+#[test]
+fn a_rolling_upgrade_loses_nothing() {
+    let (old, new) = (&old_program(), Path::new(IOS));
+    let mut cluster = start_old_cluster(old);
+    let clients = Clients::start(&cluster, old);
+    // The first member is downgraded once. A downgrade must work as long as the cluster's level has not been raised.
+    for (id, program) in [(0, new), (0, old), (0, new), (1, new), (2, new)] {
+        replace_program(&mut cluster, &clients, id, program);
+        rotate_leadership(&cluster, &clients, old);
+    }
+    assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_LEVEL}\n"));
+    rotate_leadership(&cluster, &clients, old);
+    // Each member reads a directory that both programs have written.
+    (0..3).for_each(|id| replace_program(&mut cluster, &clients, id, new));
+    clients.finish(&cluster);
+    assert_rights(&cluster);
+    cluster.stop();
+}
+
+#[test]
+fn a_backup_of_the_old_program_is_restored() {
+    let (old, new) = (&old_program(), Path::new(IOS));
+    let cluster = start_old_cluster(old);
+    (0..3).for_each(|id| transaction_of_etcd(&cluster, id));
+    cluster.ios(old, "put app/leased value --ttl 1h");
+    cluster.ios(old, "backup ios.backup");
+    let keys = cluster.ios(old, "ls -o simple");
+    assert_eq!(cluster.ios(old, "count"), "4\n");
+
+    let mut restored = Cluster::new(new);
+    for id in 0..3 {
+        let backup = cluster.path("ios.backup");
+        restored.ios(new, &format!("restore {} --id {id} --data n{id}", backup.display()));
+    }
+    cluster.stop();
+    restored.start(new);
+    assert!(restored.ios(new, "ls -o simple") == keys, "the keys differ");
+    restored.ios(new, "cluster upgrade");
+    assert_rights(&restored);
+    restored.ios(new, &format!("lease revoke {}", restored.ios(new, "lease ls -o simple")));
+    assert_eq!(restored.try_ios(new, "exists app/leased").0, 3);
+    restored.stop();
+}
