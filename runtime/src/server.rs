@@ -59,7 +59,7 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
-    /// TLS between members. It must have [`TlsSettings::peers`].
+    /// TLS between members. [`TlsSettings::peers`] must be set in these settings.
     pub peer_tls: Option<TlsSettings>,
     /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
     pub insecure: bool,
@@ -73,6 +73,34 @@ pub struct ServerConfig {
     pub data: PathBuf,
     /// How writes are made durable.
     pub persistence: Persistence,
+}
+
+impl ServerConfig {
+    /// The settings of a durable member without TLS, with default options and limits. `peers` has the peer address of
+    /// every member, and `client` is this member's client address.
+    pub fn new(
+        node: NodeId,
+        configuration: Configuration,
+        peers: BTreeMap<NodeId, String>,
+        client: String,
+        data: PathBuf,
+    ) -> Self {
+        Self {
+            node,
+            configuration,
+            options: Options::default(),
+            peers,
+            listen_peers: None,
+            peer_tls: None,
+            insecure: false,
+            clients: ClientPorts { client, ..ClientPorts::default() },
+            limits: ClientLimits::default(),
+            retention: iosdb_gateway::Retention::default(),
+            etcd_version: iosdb_gateway::Version::default(),
+            data,
+            persistence: Persistence::Dsync,
+        }
+    }
 }
 
 /// Where a member listens for clients. Each address is a `host:port`.
@@ -90,7 +118,7 @@ pub struct ClientPorts {
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
-    /// Native clients on this machine are `root` unless they log in. Used to recover from a lost password.
+    /// If set, native clients on this machine act as `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
 }
 
@@ -105,7 +133,7 @@ pub enum ServerError {
     Listen(ListenError),
     /// A file for TLS cannot be used.
     Tls(TlsFileError),
-    /// A plaintext port would listen on a non-loopback address. `kind` names its users, such as "peers".
+    /// A plaintext port would listen on a non-loopback address. `kind` says whom the port serves, such as "peers".
     Insecure { address: SocketAddr, kind: &'static str },
     /// `peers` has no address for this member.
     NoAddress(NodeId),
@@ -436,8 +464,8 @@ fn open_node<S: Service>(
     Ok(node)
 }
 
-/// Formats a blank data directory for a member of a new cluster. It is safe to repeat this after an interrupted
-/// attempt, as long as the directory was formatted for the same member and never used.
+/// Formats a blank data directory for a member of a new cluster. An interrupted attempt may safely be repeated, if that
+/// attempt was for the same member and the directory has never been used.
 pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
     let directory = Directory::create(data, node, configuration.genesis_hash()).map_err(ServerError::Directory)?;
     let nonce = DiskNonce(random().map_err(system_error("generate a random number"))?);
@@ -445,7 +473,7 @@ pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Resul
 }
 
 /// Like [`format()`], but for a member that joins a running cluster. `roster` describes that cluster, and `configured`
-/// must specify the same application.
+/// must name the application that the cluster runs.
 pub fn format_to_join(
     data: &Path,
     node: NodeId,

@@ -8,7 +8,7 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_net::random;
-use iosdb_server::{ClientLimits, ClientPorts, Persistence, Server, ServerConfig};
+use iosdb_server::{Persistence, Server, ServerConfig};
 use iosdb_store::{Keys, Operation, Reply, Store, encode};
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -36,20 +36,11 @@ impl SingleMember {
         let (peers, clients) = (SocketAddr::from(([127, a, b, c], 7100)), SocketAddr::from(([127, a, b, c], 7200)));
         let node = NodeId(0);
         let configuration = Configuration::new(ConfigurationDraft { members: vec![node], ..Default::default() });
+        let (peers, data) = (BTreeMap::from([(node, peers.to_string())]), root.path().join("n0"));
         let config = ServerConfig {
-            node,
-            configuration: configuration.unwrap(),
             options: Options { addresses, ..Options::default() },
-            peers: BTreeMap::from([(node, peers.to_string())]),
-            listen_peers: None,
-            peer_tls: None,
-            insecure: false,
-            clients: ClientPorts { client: clients.to_string(), ..ClientPorts::default() },
-            limits: ClientLimits::default(),
-            retention: iosdb_gateway::Retention::default(),
-            etcd_version: iosdb_gateway::Version::default(),
-            data: root.path().join("n0"),
             persistence: Persistence::None,
+            ..ServerConfig::new(node, configuration.unwrap(), peers, clients.to_string(), data)
         };
         iosdb_server::format(&config.data, node, &config.configuration).unwrap();
         let server = Server::start(config, Store::default()).unwrap();
@@ -74,7 +65,7 @@ fn count() -> Bytes {
 }
 
 /// Extracts two numbers from the outcome of a [`count`] request: the number of keys, and the number of revisions that
-/// writes had created.
+/// writes created before that request.
 fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };

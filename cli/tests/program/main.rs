@@ -63,3 +63,4 @@ mod tls;
 mod two_clusters;
 mod undo;
 mod watch;
+mod your_own_service;
