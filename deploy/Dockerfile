@@ -1,24 +1,22 @@
-# The binary `ios` in a small image. From the root of the repository:
+# The image of `ios`: no shell, not root. docs/containers.md says how to run it. From the root of the repository:
 #   docker build -t ios -f deploy/Dockerfile .
-#   docker run --name ios-server -d -p 127.0.0.1:8080:8080 -v ios-data:/var/lib/ios ios
-#   docker run --rm -it --net=container:ios-server ios repl
-# A directory in place of the volume has to belong to user 999. docker-compose.yml next to this file starts three members.
-FROM rust:1-bookworm AS build
+# deploy/image/build replaces the first stage with a program that is built already.
+FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN rustup component add llvm-tools-preview && deploy/build
+RUN rustup component add llvm-tools-preview && deploy/build && deploy/image/files target/deploy/ios /image
 
-FROM debian:bookworm-slim
-COPY --from=build /src/target/deploy/ios /usr/local/bin/ios
-# For backups to S3.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY deploy/ios-single.toml /etc/ios/ios.toml
-RUN useradd --system --uid 999 --home-dir /var/lib/ios ios && install --directory --owner ios --group ios /var/lib/ios
-USER ios
-ENV IOS_CONFIG=/etc/ios/ios.toml
+FROM scratch
+COPY --from=build /image/system /
+# A new volume inherits the owner of this directory.
+COPY --from=build --chown=65532:65532 /image/state /var/lib
+USER 65532:65532
+ENV PATH=/usr/bin IOS_CONFIG=/etc/ios/ios.toml IOS_DATA=/var/lib/ios/data IOS_METRICS=0.0.0.0:8070
+WORKDIR /var/lib/ios
 VOLUME /var/lib/ios
-# SIGTERM: the node hands its leadership over, finishes what is in flight, and exits 0.
-STOPSIGNAL SIGTERM
+# Metrics and probes, clients, other members.
+EXPOSE 8070 8080 8090
+HEALTHCHECK --interval=5s --timeout=10s --start-period=2m CMD ["ios", "health", "--probe", "127.0.0.1:8070"]
 ENTRYPOINT ["ios"]
 # A cluster of one has nobody to join, so an empty volume bootstraps a new one.
-CMD ["serve", "--init", "--id", "0", "--data", "/var/lib/ios/data"]
+CMD ["serve", "--init"]
