@@ -1,0 +1,158 @@
+{{- $name := .Release.Name }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" $name) }}
+{{- fail "the release names Services and pods: begin with a letter, and use at most 45 letters, digits and hyphens" }}
+{{- end }}
+{{- $member := list . "member" }}
+{{- $secrets := list }}
+{{- if .Values.tls.enabled }}
+{{- /* All pods of a StatefulSet have the same volumes, so each has the keys of all members. */}}
+{{- $secrets = list "trust" "root" }}
+{{- range until (int .Values.members) }}
+{{- $secrets = append $secrets (printf "n%d" .) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "ios.labels" $member | nindent 4 }}
+data:
+  ios.toml: | {{- include "ios.toml" . | nindent 4 }}
+---
+# For clients: the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "ios.labels" (list . "client") | nindent 4 }}
+spec:
+  selector: {{- include "ios.selector" $member | nindent 4 }}
+  ports:
+    - { name: client, port: 8080 }
+---
+# A name for each member. Members must find each other before any of them is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-members
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "ios.labels" $member | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "ios.selector" $member | nindent 4 }}
+  ports:
+    - { name: metrics, port: 8070 }
+    - { name: client, port: 8080 }
+    - { name: peer, port: 8090 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "ios.labels" $member | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "ios.selector" $member | nindent 6 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "ios.labels" $member | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-members
+  replicas: {{ .Values.members }}
+  # No member is ready without a quorum, so none may wait for another.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "ios.selector" $member | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "ios.labels" $member | nindent 8 }}
+      annotations:
+        # A member reads its settings only at its start, so a change must restart it.
+        checksum/config: {{ include "ios.toml" . | sha256sum }}
+    spec:
+      {{- include "ios.pod" . | nindent 6 }}
+      # A member gives up its graceful shutdown after 20 s.
+      terminationGracePeriodSeconds: 30
+      {{- $selector := dict "matchLabels" (include "ios.selector" $member | fromYaml) }}
+      {{- $term := dict "topologyKey" .Values.antiAffinity.topologyKey "labelSelector" $selector }}
+      affinity:
+        podAntiAffinity:
+          {{- if .Values.antiAffinity.required }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {{ toJson $term }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{ toJson $term }}
+          {{- end }}
+      containers:
+        - name: ios
+          {{- include "ios.container" . | nindent 10 }}
+          # Nothing in this chart formats a volume. A hook or an init container would do so again after the loss of all
+          # volumes, and clients would get an empty cluster that looks healthy.
+          args: [serve]
+          env:
+            - name: IOS_ID
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
+            # The pod's own name may be known only later, and `kubectl port-forward` comes by loopback.
+            - { name: IOS_LISTEN_CLIENT, value: "0.0.0.0:8080" }
+            - { name: IOS_LISTEN_PEER, value: "0.0.0.0:8090" }
+            {{- if .Values.tls.enabled }}
+            # For `kubectl exec`, and for a member that has lost its volume and asks the others.
+            {{- include "ios.certificate" "root" | nindent 12 }}
+            {{- end }}
+          {{- with .Values.restore.secret }}
+          envFrom:
+            - secretRef: { name: {{ quote . }} }
+          {{- end }}
+          ports:
+            - { name: metrics, containerPort: 8070 }
+            - { name: client, containerPort: 8080 }
+            - { name: peer, containerPort: 8090 }
+          # A member is alive also while it waits for its cluster or reads its state, so it needs no startup probe.
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A rolling update continues when this member votes, follows a leader and has caught up.
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/ios }
+            - { name: config, mountPath: /etc/ios }
+            {{- range $secrets }}
+            - { name: {{ . }}, mountPath: /run/ios/{{ . }} }
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: { name: {{ $name }} }
+        {{- range $secrets }}
+        - name: {{ . }}
+          secret: { secretName: {{ $name }}-{{ . }}, defaultMode: 0440 }
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.storage.size }} }

@@ -1,0 +1,76 @@
+# docs/containers.md describes the installation. All objects are named after the release, here called RELEASE.
+
+# The number of members. To change it in a running cluster, follow "Adding and removing members" on that page.
+members: 3
+
+image:
+  repository: ios
+  # The default is the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+tls:
+  # The pods wait for the Secrets RELEASE-trust, RELEASE-root and RELEASE-n0, -n1 and so on, which hold the files of
+  # `ios tls`. Without TLS, every pod that reaches a member can read and write all data.
+  enabled: true
+
+# The tables cluster, node, timing and journal of ios.toml, such as {node: {history_time: 1h}}. The table cluster counts
+# only at the bootstrap.
+settings: {}
+
+# A member takes half of the memory limit as its budget, and almost a quarter as its quota. There is no limit on
+# processor time, because a throttled leader misses its heartbeats.
+resources:
+  requests: { cpu: 500m, memory: 2Gi }
+  limits: { memory: 2Gi }
+
+# Kubernetes refuses to change these after the installation.
+storage:
+  size: 10Gi
+  # The default is the default class of the cluster.
+  className: ""
+
+antiAffinity:
+  # With false, members share a machine if there is no other.
+  required: true
+  # With topology.kubernetes.io/zone, each member has a zone of its own.
+  topologyKey: kubernetes.io/hostname
+
+# These four apply to the members and to the backup.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# Set a key to null if the platform assigns it. The volumes are accessible through fsGroup.
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+
+monitoring:
+  # A ServiceMonitor for the Prometheus Operator. Its job is NAMESPACE/RELEASE.
+  serviceMonitor: false
+  # A PrometheusRule. The rules cover all clusters that a Prometheus scrapes, so one release needs them.
+  alerts: false
+  # A ConfigMap for the dashboard sidecar of Grafana. It covers all clusters too.
+  dashboard: false
+  # Labels by which Prometheus and Grafana select these three objects.
+  labels: {}
+
+backup:
+  # With s3://BUCKET/PATH, a pod runs `ios backup --follow`. With TLS, it needs the Secret RELEASE-backup.
+  target: ""
+  # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and perhaps AWS_ENDPOINT_URL.
+  secret: ""
+  # How far back a restore can go.
+  keepFor: 7d
+  # Public keys of `age-keygen`, for which the files are encrypted.
+  recipients: []
+  resources:
+    requests: { cpu: 50m, memory: 256Mi }
+    limits: { memory: 1Gi }
+
+restore:
+  # Like backup.secret, but for the members, so that `ios restore s3://...` works in their pods.
+  secret: ""
