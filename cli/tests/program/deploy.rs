@@ -23,10 +23,7 @@ fn calls(name: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn every_command_in_deploy_is_valid() {
-    let services = [("ios.service", 1), ("ios-init.service", 1)];
-    for (name, count) in
-        [("Dockerfile", 1), ("docker-compose.yml", 4), ("statefulset.yaml", 2)].into_iter().chain(services)
-    {
+    for (name, count) in [("Dockerfile", 1), ("compose/compose.yaml", 3), ("systemd/ios.service", 2)] {
         let calls = calls(name);
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
@@ -38,7 +35,7 @@ fn every_command_in_deploy_is_valid() {
             }
             let mut command = Command::new(IOS);
             clean(&mut command);
-            // Help is printed only if all arguments before it are valid.
+            // With `--help` at the end, the command does not run, and succeeds only if the other arguments are valid.
             let output = command.args(&call).arg("--help").output().unwrap();
             assert!(output.status.success(), "{name}: {call:?}: {}", String::from_utf8_lossy(&output.stderr));
         }
@@ -46,11 +43,11 @@ fn every_command_in_deploy_is_valid() {
 }
 
 #[test]
-fn clusters_replace_lost_disks_and_never_bootstrap_on_restart() {
+fn deployments_replace_lost_disks_and_never_bootstrap_on_restart() {
     for (name, settings_file, setting) in [
-        ("docker-compose.yml", "ios-compose.toml", "\nreplace = \"auto\"\n"),
-        ("statefulset.yaml", "statefulset.yaml", "\n    replace = \"auto\"\n"),
-        ("ios.service", "ios.service", "\nEnvironment=IOS_NODE_REPLACE=auto\n"),
+        ("compose/compose.yaml", "compose/ios.toml", "\nreplace = \"auto\"\n"),
+        ("helm/ios/templates/members.yaml", "helm/ios/templates/_ios.tpl", "\nreplace = \"auto\"\n"),
+        ("systemd/ios.service", "systemd/ios.env", "\nIOS_NODE_REPLACE=auto\n"),
     ] {
         assert!(read(settings_file).contains(setting) && !read(name).contains("--init"), "{name}");
     }
@@ -58,20 +55,13 @@ fn clusters_replace_lost_disks_and_never_bootstrap_on_restart() {
 
 #[test]
 fn every_configuration_lists_its_members() {
-    let manifest = read("statefulset.yaml");
-    let (_, block) = manifest.split_once("  ios.toml: |\n").unwrap();
-    let block = block.split_once("---").unwrap().0.lines().map(|line| format!("{}\n", line.trim_start()));
     let folder = tempfile::tempdir().unwrap();
-    let files = [
-        ("single", read("ios-single.toml"), "0"),
-        ("compose", read("ios-compose.toml"), "0, 1, 2"),
-        ("statefulset", block.collect(), "0, 1, 2"),
-    ];
-    for (name, text, members) in files {
+    for (name, members) in [("image", "0"), ("systemd", "0"), ("compose", "0, 1, 2")] {
         let file = folder.path().join(name);
-        fs::write(&file, text).unwrap();
+        fs::write(&file, read(&format!("{name}/ios.toml"))).unwrap();
         let mut command = Command::new(IOS);
         clean(&mut command);
+        // No file has a member 7, so `init` fails, and its error lists the members of the file.
         let output = command.args(["init", "--id", "7", "--config"]).arg(&file).output().unwrap();
         let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
