@@ -45,7 +45,7 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let site = Self { members: Vec::new(), network: Network::enter(), directory: TempDir::new().unwrap() };
-        let [config] = blocks(&read("docs/operations.md"), "toml");
+        let [config] = blocks(&read("docs/three-machines.md"), "toml");
         fs::write(site.directory.path().join("ios.toml"), config).unwrap();
         site
     }
@@ -83,9 +83,9 @@ impl Site {
     fn is_secret_seen(&mut self) -> [bool; 2] {
         let packets = self.network.packets();
         let routes: BTreeSet<_> = packets.iter().map(|packet| (packet.from, packet.to)).collect();
-        assert_eq!(routes.len(), 4 * 3, "each machine was heard talking to each other: {routes:?}");
+        assert_eq!(routes.len(), 4 * 3, "the capture must cover every route between machines: {routes:?}");
         let with_secret = packets.iter().filter(|packet| packet.text.contains(SECRET));
-        [true, false].map(|of_members| with_secret.clone().any(|it| (it.from.max(it.to) <= 3) == of_members))
+        [true, false].map(|is_peer_traffic| with_secret.clone().any(|it| (it.from.max(it.to) <= 3) == is_peer_traffic))
     }
 }
 

@@ -74,9 +74,10 @@ fn metrics_are_well_formed_and_change_with_load() {
     assert_eq!(code, 200);
     let before = parse_metrics(&page);
     for (name, (kind, samples)) in &before {
-        // etcd-compatible series may need a peer or a gRPC call. `manual_lists_all_metrics` checks them.
-        let is_of_etcd = name.starts_with("etcd_") || name.starts_with("grpc_");
-        assert!(!samples.is_empty() || kind == "counter" || is_of_etcd, "{name} has no samples");
+        // Some etcd-compatible metrics have no samples until there is a peer or a gRPC call.
+        // `manual_lists_all_metrics` checks those.
+        let is_etcd_metric = name.starts_with("etcd_") || name.starts_with("grpc_");
+        assert!(!samples.is_empty() || kind == "counter" || is_etcd_metric, "{name} has no samples");
     }
     // Sends requests over HTTP and over the native protocol.
     for value in 0..5 {
@@ -112,7 +113,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// The manual is `docs/operations.md`. `UPDATE_EXPECT=1` rewrites the table at its end.
+/// The manual is `docs/metrics.md`. `UPDATE_EXPECT=1` rewrites the table at its end.
 #[test]
 fn manual_lists_all_metrics() {
     const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";
@@ -127,7 +128,7 @@ fn manual_lists_all_metrics() {
         format!("| `{name}` | {kind}{by}{} | {help} |\n", labels.join(", "))
     };
     let rows: String = parse_metrics(&page).into_iter().map(row).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
     let manual = fs::read_to_string(&path).unwrap();
     let (prose, _) = manual.split_once(HEADER).expect("the manual has the table");
     expect_test::expect_file![path].assert_eq(&format!("{prose}{HEADER}{rows}"));

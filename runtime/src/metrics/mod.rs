@@ -10,7 +10,7 @@
 //!
 //! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and counters end with
 //! `_total`. Alerts and dashboards rely on the names, so a metric that changes its meaning gets a new name. The help
-//! text is also the metric's entry in `docs/operations.md`:
+//! text is also the metric's entry in `docs/metrics.md`:
 //! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
 //!
 //! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
@@ -114,9 +114,9 @@ pub(crate) fn seconds(span: Span) -> f64 {
     span.0 as f64 / 1e9
 }
 
-/// A histogram with the buckets of the node's latencies, and two shorter ones. Prometheus never reports a quantile
-/// above the last bucket's bound. So that bound must exceed the threshold of every alert, or the alert could never
-/// fire.
+/// A histogram with the buckets of the node's latency histograms, plus two buckets for shorter times. Prometheus never
+/// reports a quantile above the last bucket's bound. That bound must therefore exceed the threshold of every alert, or
+/// the alert could never fire.
 pub(crate) fn duration_histogram() -> Histogram {
     let latencies = iosdb_core::Histogram::default();
     let bounds = [Span::micros(25), Span::micros(50)].into_iter().chain(latencies.buckets().map(|(bound, _)| bound));
