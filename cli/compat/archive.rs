@@ -7,8 +7,12 @@ use crate::{
         archive::{Archive, moment},
         backups::{blank, noise},
         certificates::write_certificates,
-        eventually, eventually_within, unique_loopback_address,
+        eventually, eventually_within,
+        pages::claimed,
+        unique_loopback_address,
     },
+    network::Network,
+    pages::terminal::Terminal,
     tools::{require, tool},
 };
 use iosdb_client::{Entry, Store};
@@ -35,7 +39,7 @@ struct S3 {
     _server: Process,
     root: tempfile::TempDir,
     host: Ipv4Addr,
-    /// The public key for the file `age.key`.
+    /// The public key that matches the private key in the file `age.key`.
     recipient: String,
 }
 
@@ -142,7 +146,7 @@ fn entries(cluster: &Cluster) -> Vec<Entry> {
     entries
 }
 
-/// The network between the follower and S3.
+/// The network between the follower (`ios backup --follow`) and S3.
 #[derive(Default)]
 struct Link {
     is_cut: bool,
@@ -216,7 +220,8 @@ impl Load {
     }
 }
 
-/// Returns how much was lost: the time from the last archived change of `counter` to the cluster's destruction.
+/// Archives a cluster under faults, destroys it, and restores it. Returns how much was lost: the time from the last
+/// archived change of `counter` to the cluster's destruction.
 fn play_disaster(options: &str) -> Span {
     let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
     let ((endpoint, link), options) = (relay(&s3), format!("{options} --recipient {}", s3.recipient));
@@ -302,4 +307,36 @@ fn timed_a_disaster_loses_at_most_five_seconds() {
     let lost = play_disaster("");
     println!("lost: {lost}");
     assert!(lost <= Span::secs(5));
+}
+
+/// Runs the commands that follow the first transcript in `docs/backup.md`. The test is slow, because the S3 server
+/// takes long to start.
+#[test]
+fn release_backup_page_works_with_s3() {
+    let [periodic, restore, encrypt, follow, past] = claimed("docs/backup.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    let s3 = S3::start();
+    terminal.run(&format!("export AWS_ENDPOINT_URL=http://{}:8333 AWS_REGION=us-east-1", s3.host));
+    terminal.run("export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret IOS_CONFIG=ios.toml");
+    terminal.run("ios config example -n 1 > ios.toml");
+    terminal.follow("ios serve --init --data first\nmember=$!\nios put conf/limit 10");
+    terminal.follow(&periodic);
+    terminal.wait_for("cp /var/backups/ios/*.backup ios.backup");
+    terminal.run("kill $! $member; wait");
+    terminal.follow(&restore);
+    terminal.follow("$ ios get conf/limit\n10");
+    terminal.follow(&encrypt);
+
+    terminal.run("export IOS_IDENTITY=backup.key");
+    terminal.follow(&follow);
+    terminal.wait_for("ios history conf/limit --archive s3://bucket/ios 2>&1 | grep 'the archive ends'");
+    terminal.run("ios put conf/limit 20");
+    let time = moment();
+    terminal.run("ios put conf/limit 30");
+    terminal.wait_for("ios history conf/limit --archive s3://bucket/ios | grep -w '30$'");
+    terminal.run("kill $!; wait $! || true");
+    // The times on the page lie outside this archive, so replace them. `--yes` confirms the plan of `revert`.
+    let past = past.replace("2026-12-28T11:40:05Z", &time).replace("--to 3d", "--yes --to 3d").replace("3d", &time);
+    terminal.follow(&past.replace("/var/lib/ios", "/var/lib/restored"));
+    terminal.follow("$ ios get conf/limit\n20");
 }

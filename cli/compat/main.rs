@@ -24,6 +24,7 @@ mod kubernetes;
 mod mounts;
 mod network;
 mod ownership;
+mod pages;
 mod power_loss;
 mod prometheus;
 mod prototype_walkthrough;

@@ -55,6 +55,7 @@ mod rust_client;
 mod service_registration;
 mod signals;
 mod size;
+mod snippets;
 mod startup;
 mod store_commands;
 mod systemd;

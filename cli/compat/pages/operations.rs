@@ -1,0 +1,146 @@
+//! Tests of the documentation pages whose commands run on several machines.
+
+use super::terminal::{SLOW_ELECTIONS, Terminal};
+use crate::{
+    fixture::pages::{claimed, read},
+    network::Network,
+};
+use std::fs;
+
+/// The operator's terminal, and one on each of three machines.
+struct Site {
+    operator: Terminal,
+    machines: Vec<Terminal>,
+    network: Network,
+}
+
+/// The `ios.toml` of `docs/three-machines.md`.
+fn configuration() -> String {
+    read("docs/three-machines.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
+}
+
+impl Site {
+    fn new() -> Self {
+        let network = Network::enter();
+        let machines = (0..3).map(|id| Terminal::open_on(&network, id)).collect();
+        Self { operator: Terminal::open(&network), machines, network }
+    }
+
+    /// Three members without TLS, of which n0 leads.
+    fn with_cluster() -> Self {
+        let mut site = Self::new();
+        let config = format!("[tls]\ninsecure = true\n{}", configuration());
+        for (id, machine) in site.machines.iter_mut().enumerate() {
+            machine.write("ios.toml", &config);
+            machine.run(SLOW_ELECTIONS);
+            machine.start_server(&format!("ios serve --init --id {id} --config ios.toml --data /var/lib/ios"));
+        }
+        site.operator.write("ios.toml", &config);
+        site.operator.run("export IOS_CONFIG=ios.toml");
+        site.operator.elect_n0();
+        site.operator.run("ios put a 1");
+        site
+    }
+}
+
+/// Gives a machine its own `/etc` with the user and the files of the Debian package.
+fn install_package(machine: &mut Terminal) {
+    machine.run("cp -a /etc etc && mount --bind etc /etc && mkdir -p /etc/ios && unset IOS_CONFIG");
+    machine.run("id ios || useradd --system --user-group ios");
+    machine.run("install -d -o ios -g ios -m 700 /var/lib/ios /var/backups/ios");
+    for name in ["ios.toml", "ios.env", "backup.env"] {
+        fs::write(machine.path("/etc/ios").join(name), read(&format!("deploy/systemd/{name}"))).unwrap();
+    }
+}
+
+/// Runs the command of a systemd unit with the unit's user and environment, as systemd would.
+fn start_unit(machine: &mut Terminal, name: &str) {
+    let unit = read(&format!("deploy/systemd/{name}.service"));
+    let [file, user, command] = ["EnvironmentFile=", "User=", "ExecStart="]
+        .map(|key| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap());
+    let backups = format!("BACKUP_ARGUMENTS={}$BACKUP_ARGUMENTS", machine.path("").display());
+    let as_user = format!("setpriv --reuid {user} --regid {user} --init-groups");
+    machine.start_server(&format!("(set -a; . {file}; {backups}; exec {as_user} {command})"));
+}
+
+#[test]
+fn three_machines_page_sets_up_a_secure_cluster() {
+    let [certificates, unpack, authentication, user, backup_user, backups] = claimed("docs/three-machines.md");
+    let Site { mut operator, mut machines, .. } = Site::new();
+    operator.write("ios.toml", &configuration());
+    operator.follow(&certificates);
+    for (id, machine) in machines.iter_mut().enumerate() {
+        install_package(machine);
+        let bundle = format!("n{id}.tar");
+        fs::copy(operator.path(&bundle), machine.path(&bundle)).unwrap();
+        machine.follow(&unpack.replace("n0.tar", &bundle).replace("--id 0", &format!("--id {id}")));
+        start_unit(machine, "ios");
+    }
+    [authentication, user, backup_user].iter().for_each(|block| operator.follow(block));
+
+    operator.run(&format!("cp tls/users/backup.* {}", machines[0].path("/etc/ios/tls/users").display()));
+    machines[0].follow(&backups);
+    start_unit(&mut machines[0], "ios-backup");
+    machines[0].wait_for("ios backup inspect /var/backups/ios/*.backup");
+
+    // Replace a lost disk, as `docs/disasters.md` describes for the Debian package, using a member's certificate.
+    machines[2].run("kill -9 $!; wait; rm -r /var/lib/ios/*");
+    start_unit(&mut machines[2], "ios");
+    machines[1].run("set -a; . /etc/ios/ios.env");
+    machines[1].wait_for("ios member ls | grep learner && ios member replace 2");
+    machines[1].run("ios health --wait && ios status");
+    assert_eq!(operator.run("ios get billing/total"), "42\n");
+}
+
+#[test]
+fn security_page_maintains_certificates() {
+    let [renew, change_authorities, admit] = claimed("docs/security.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.write("ios.toml", &configuration());
+    terminal.run("ios tls init --config ios.toml >> ios.toml && ios tls issue billing && cp -r tls first");
+    terminal.follow(&renew);
+    terminal.follow(&change_authorities);
+    let verify = |ca| format!("openssl verify -CAfile {ca}/trust/ca.crt tls/users/root.crt");
+    terminal.run(&format!("{} && ! {}", verify("tls"), verify("first")));
+    terminal.run(r#"printf '[[member]]\nid = 3\npeer = "10.0.0.4:7100"\nclient = "10.0.0.4:7200"\n' >> ios.toml"#);
+    terminal.follow(&admit);
+    terminal.run("ls tls/n3/*.crt");
+}
+
+#[test]
+fn maintenance_page_replaces_two_members() {
+    let [join, change] = claimed("docs/maintenance.md");
+    let mut site = Site::with_cluster();
+    for id in [3, 4] {
+        let (mut machine, host) = (Terminal::open(&site.network), format!("10.0.0.{}", id + 1));
+        let member = format!("[[member]]\nid = {id}\npeer = \"{host}:7100\"\nclient = \"{host}:7200\"\n");
+        machine.write("ios.toml", &format!("[tls]\ninsecure = true\n{}{member}", configuration()));
+        machine.run(&format!("{SLOW_ELECTIONS}; ip address add {host}/24 dev bridge0"));
+        machine.follow(&join.replace("--id 3", &format!("--id {id}")));
+        site.operator.wait_for(&format!("ios member ls | grep '^n{id} .* learner'"));
+        site.machines.push(machine);
+    }
+    site.operator.follow(&change);
+    site.machines[0].run("wait $!");
+    site.operator.run("ios health --wait --endpoints 10.0.0.4:7200 && ios get a --endpoints 10.0.0.5:7200");
+}
+
+#[test]
+fn disasters_page_replaces_lost_disks() {
+    let [replace, by_hand] = claimed("docs/disasters.md");
+    let mut site = Site::with_cluster();
+    let lose_disk = "kill -9 $!; wait; rm -r /var/lib/ios";
+    site.operator.run("disk() { ios member ls | grep '^n2 .* voter' | cut -c 1-12; }; first=$(disk)");
+    site.machines[2].run(lose_disk);
+    site.machines[2].follow(&replace);
+    site.operator.wait_for("second=$(disk) && [ -n \"$second\" ] && [ \"$second\" != \"$first\" ]");
+    site.operator.run("ios health --wait");
+
+    site.machines[2].run(lose_disk);
+    site.machines[2].follow(&replace.replace(" --replace", ""));
+    // Skip the expected lines that end in "ago". The time since the loss varies, and so do its wording and the lag of
+    // the silent member.
+    let lines = by_hand.lines().map(|line| if line.ends_with(" ago") { "..." } else { line });
+    site.operator.follow(&lines.collect::<Vec<_>>().join("\n"));
+    site.operator.run("ios health --wait && [ \"$(disk)\" != \"$second\" ]");
+}

@@ -1,0 +1,115 @@
+//! The tour and the recipes, each on the cluster of `ios dev`.
+
+use super::terminal::Terminal;
+use crate::{
+    fixture::pages::{claimed, read},
+    network::Network,
+    tools::tool,
+};
+
+fn terminal_with_cluster() -> Terminal {
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.start_cluster();
+    terminal
+}
+
+#[test]
+fn ten_minutes_page_works() {
+    let [start, tour @ .., kill] = claimed::<8>("docs/ten-minutes.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.follow(&start);
+    tour.iter().for_each(|block| terminal.follow(block));
+    let pid = terminal.pid_of(2);
+    terminal.follow(&kill.replace("4711", &pid));
+    terminal.run("sh -c \"$(ios doctor | grep ' serve ')\" &");
+    terminal.run("ios health --wait");
+}
+
+#[test]
+fn locks_page_runs_a_command() {
+    let [lock] = claimed("docs/locks.md");
+    let mut terminal = terminal_with_cluster();
+    terminal.write("backup.sh", "#!/bin/sh\nios count backup/ > holders\n");
+    terminal.follow(&lock);
+    assert_eq!(terminal.run("cat holders; ios count backup/"), "1\n0\n");
+}
+
+#[test]
+fn cron_recipe_runs_the_job_once() {
+    let [crontab, trial] = claimed("docs/cron.md");
+    let mut terminal = terminal_with_cluster();
+    terminal.follow(&trial);
+    terminal.write("/usr/local/bin/backup", "#!/bin/sh\necho run >> runs\n");
+    let job = crontab.trim().strip_prefix("0 3 * * *").unwrap();
+    // The user `cron` gets only the rights that the page lists.
+    terminal.run("echo secret | ios user add root && echo secret | ios user add cron --prefix backup/");
+    terminal.run("ios role grant cron readwrite .ios/once-per/backup && ios auth enable");
+    terminal.run(&format!("export IOS_USER=cron IOS_PASSWORD=secret; {job} & {job} && wait $! && {job}"));
+    assert_eq!(terminal.run("cat runs"), "run\n");
+}
+
+#[test]
+fn discovery_recipe_lists_the_live_servers() {
+    let blocks: [_; 3] = claimed("docs/discovery.md");
+    let mut terminal = terminal_with_cluster();
+    terminal.write("web-server", "#!/bin/sh\nexec sleep 600\n");
+    blocks.iter().for_each(|block| terminal.follow(block));
+    terminal.run("ios register services/web/c 10.0.0.3:8000 -- ./web-server &");
+    terminal.wait_for("grep 10.0.0.3:8000 servers");
+}
+
+#[test]
+fn configuration_recipe_reloads_after_each_change() {
+    let [watch] = claimed("docs/watching.md");
+    let mut terminal = terminal_with_cluster();
+    terminal.write("/usr/local/bin/systemctl", "#!/bin/sh\necho \"$* with $(cat app.conf)\" >> reloads\n");
+    terminal.follow(&watch);
+    for limit in [10, 20] {
+        terminal.run(&format!("ios put conf/limit {limit}"));
+        terminal.wait_for(&format!("grep -x 'reload app with conf/limit, {limit}' reloads"));
+    }
+}
+
+#[test]
+fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
+    let [add, worker, work] = claimed("docs/queue.md");
+    let mut terminal = terminal_with_cluster();
+    terminal.write("worker", &worker);
+    terminal.follow(&add);
+    terminal.follow(&work);
+
+    terminal.run("for job in 1 2 3; do ios put jobs/ $job --sequential; done");
+    assert_eq!(terminal.run("./worker > /dev/full 2>&1; ios count jobs/"), "3\n", "failed jobs stay");
+    let done = terminal.run("{ ./worker & ./worker; wait; } | sort");
+    assert_eq!(done, (1..=3).map(|job| format!("working on: {job}\n")).collect::<String>());
+    terminal.start_server("ios watch jobs/ --exec ./worker");
+    terminal.follow("$ ios put jobs/ 4 --sequential > /dev/null\n$ ios count jobs/\n0");
+}
+
+/// Takes most of a minute, because Patroni's shortest possible lease lasts 20 seconds.
+#[test]
+fn release_patroni_fails_over() {
+    tool("patroni");
+    let [first, second, failover] = claimed("docs/patroni.md");
+    let network = Network::enter();
+    let (mut cluster, mut terminal) = (Terminal::open(&network), Terminal::open_as_nobody(&network));
+    cluster.start_cluster();
+    cluster.elect_n0();
+    let page = read("docs/patroni.md");
+    terminal.write("db1.yml", page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap());
+    terminal.follow(&first);
+    terminal.follow(&second);
+    let sql = |port, query| format!("psql -h 127.0.0.1 -p {port} -U postgres -Atc '{query}'");
+
+    let (pid, election) = (cluster.pid_of(0), "ios get /service/shop/leader -o json | grep -o '\"created\":[0-9]*'");
+    let before = cluster.run(election);
+    cluster.run(&format!("kill -9 {pid}; sleep 25"));
+    assert_eq!(cluster.run(election), before, "Patroni keeps its lock although the leader of Ios was killed");
+    terminal.run(&sql(5441, "create table orders as select 42 as id"));
+    terminal.follow(&format!("$ {}\n42", sql(5442, "select id from orders")));
+
+    terminal.follow(&failover);
+    terminal.wait_for(&sql(5442, "insert into orders values (43)"));
+    terminal.follow(&format!("$ {}\n85", sql(5442, "select sum(id) from orders")));
+    assert!(terminal.run("patronictl -c db2.yml list").contains("Leader"));
+}

@@ -1,0 +1,87 @@
+//! Runs the examples on the pages that are not recipes. Examples that need more than one machine are left out.
+
+use super::terminal::{SLOW_ELECTIONS, Terminal};
+use crate::{fixture::pages::claimed, network::Network};
+
+#[test]
+fn etcd_page_examples_work() {
+    let [grpc, json] = claimed("docs/etcd.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.follow(&grpc);
+    terminal.follow(&json);
+}
+
+#[test]
+fn http_page_examples_work() {
+    let [readiness, transcript] = claimed("docs/http.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.start_cluster();
+    assert_eq!(terminal.run(&readiness), "ok\n");
+    terminal.write("photo.jpg", "a photo");
+    // The `Date` header is not compared, because its weekday and month are words that change.
+    let lines = transcript.lines().map(|line| if line.starts_with("Date: ") { "..." } else { line });
+    terminal.follow(&lines.collect::<Vec<_>>().join("\n"));
+}
+
+#[test]
+fn configuration_page_examples_work() {
+    let [commands] = claimed("docs/configuration.md");
+    Terminal::open(&Network::enter()).follow(&commands);
+}
+
+#[test]
+fn quorums_page_example_works() {
+    let [command] = claimed("docs/quorums.md");
+    Terminal::open(&Network::enter()).follow(&command);
+}
+
+#[test]
+fn monitoring_page_finds_a_dead_member() {
+    let [healthy, sick] = claimed("docs/monitoring.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.run(SLOW_ELECTIONS);
+    terminal.start_cluster();
+    terminal.elect_n0();
+    terminal.follow(&healthy);
+    let pid = terminal.pid_of(2);
+    terminal.run(&format!("kill -9 {pid}"));
+    // The printed command repeats the settings that the member had in its environment.
+    terminal.follow(&sick.replace("ios serve", &format!("{} ios serve", SLOW_ELECTIONS.trim_start_matches("export "))));
+}
+
+/// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.
+#[test]
+fn insight_page_shows_the_real_columns() {
+    let blocks: [_; 5] = claimed("docs/insight.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.start_cluster();
+    terminal.run("ios watch jobs/ & ios lock migration -- sleep 600 &");
+    terminal.wait_for("ios leader migration && ios clients | grep jobs/");
+    terminal.run("for value in 1 2 3 4 5 6; do ios put conf/port $value; done");
+    for block in blocks {
+        let is_shown = |line: &&str| line.starts_with("$ ") || line.starts_with(char::is_uppercase);
+        let lines = block.lines().filter(is_shown).map(|line| format!("{line}\n...\n"));
+        terminal.follow(&lines.collect::<String>());
+    }
+}
+
+#[test]
+fn console_page_exports_a_certificate() {
+    let [export] = claimed("docs/console.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.run("ios config example -n 3 > ios.toml && ios tls init --config ios.toml");
+    // A reader of the page would type the password at a prompt. The test passes it as an option.
+    terminal.run(&format!("{} -passout pass:secret", export.trim()));
+    assert!(terminal.run("openssl pkcs12 -in root.p12 -passin pass:secret -nokeys").contains("root"));
+}
+
+#[test]
+fn users_page_sets_a_lost_root_password() {
+    let [passwd] = claimed("docs/users.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.write("ios.toml", "[[member]]\nid = 0\npeer = \"127.0.0.1:7100\"\nclient = \"127.0.0.1:7200\"\n");
+    terminal.follow("export IOS_CONFIG=ios.toml\nios serve --init\necho lost | ios user add root && ios auth enable");
+    terminal.follow("kill $! && wait\nios serve --root-on-loopback\nios health --wait");
+    terminal.run(&format!("echo new | {passwd}"));
+    terminal.follow("kill $! && wait\nios serve\nios put a 1 --user root:new");
+}
