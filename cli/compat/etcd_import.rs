@@ -1,4 +1,4 @@
-//! `ios import --etcd` and `ios export --etcd` with a real etcd.
+//! `ios import --etcd` and `ios export --etcd` with a real etcd, as in `docs/moving-from-etcd.md`.
 
 use crate::{
     etcdctl::etcdctl_at,
@@ -106,7 +106,8 @@ fn an_etcd_with_tls_is_imported() {
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
 
-/// Runs both `make-mirror` commands of the documentation page: to Ios with a prefix, and to etcd.
+/// Runs both `make-mirror` commands of the documentation page. The first copies the keys with a prefix from etcd to
+/// Ios, and the second copies from Ios to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();

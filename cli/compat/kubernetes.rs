@@ -1,5 +1,5 @@
 //! Runs the API server and the controller manager of Kubernetes, with a three-member Ios cluster as their store. There
-//! is no kubelet, so pods stay pending.
+//! is no kubelet, so pods stay pending. `docs/kubernetes.md` has the flags.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, eventually, eventually_within, unique_loopback_address},
@@ -148,7 +148,7 @@ impl Kubernetes {
         }
     }
 
-    /// Waits until the controllers have created or deleted pods, and have reported that in the Deployment.
+    /// Waits until the status of the Deployment reports `count` pods, and checks that exactly that many exist.
     fn await_pods(&self, count: usize) {
         eventually_within(START_TIMEOUT, &format!("the Deployment has {count} pods"), || {
             thread::sleep(Duration::from_millis(100));
@@ -163,7 +163,7 @@ impl Kubernetes {
         self.await_pods(replicas);
     }
 
-    /// Tries to create a ConfigMap for each number, and returns those that were acknowledged.
+    /// Tries to create a ConfigMap for each number, and returns the acknowledged ConfigMaps.
     fn create_config_maps(&self, numbers: Range<u32>) -> Vec<Value> {
         let create = |number: u32| {
             let object = json!({"metadata": {"name": format!("map-{number}")}, "data": {"number": number.to_string()}});
@@ -217,7 +217,7 @@ fn deploy_and_scale(kubernetes: &Kubernetes) {
     assert_eq!(refusal["reason"], "Conflict");
 }
 
-/// Kills the leader while four clients create ConfigMaps. Returns those that were acknowledged.
+/// Kills the leader while four clients create ConfigMaps. Returns the acknowledged ConfigMaps.
 fn kill_the_leader_under_writes(cluster: &mut Cluster, kubernetes: &Kubernetes) -> Vec<Value> {
     let leader = cluster.leader();
     thread::scope(|scope| {

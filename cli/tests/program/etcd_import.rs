@@ -1,4 +1,5 @@
 //! `ios import --etcd`, with another Ios cluster as the source, because Ios speaks etcd's protocol too.
+//! One test follows `docs/moving-from-etcd.md`.
 
 use crate::fixture::{
     Cluster, eventually,

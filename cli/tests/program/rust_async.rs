@@ -1,4 +1,5 @@
 //! The async Rust client against real members: its examples, its streams, and futures that are dropped.
+//! `docs/rust-client.md` shows the examples, and a test of the client checks that page against their source files.
 
 #[path = "../../../runtime/client/examples/lock_and_watch.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]
