@@ -1,0 +1,67 @@
+# Calls the tiers of `.ci/run`, which CONTRIBUTING.md describes. All checks live there, so that they also run locally.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+    inputs:
+      tier:
+        description: The tier of .ci/run
+        type: choice
+        options: [quick, compat, gate, release, full]
+        default: gate
+
+permissions:
+  contents: read
+
+jobs:
+  quick:
+    name: quick, with the minimum Rust version
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+          RUSTUP_TOOLCHAIN=$version .ci/run quick
+
+  tier:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    # The tests install Debian packages, mount file systems and make namespaces.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init
+    env:
+      TIER: ${{ inputs.tier || github.ref_type == 'tag' && 'release' || 'gate' }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The test of upgrades builds an earlier commit.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          rustup component add clippy rustfmt
+          .ci/run "$TIER"
+      - if: env.TIER == 'release' || env.TIER == 'full'
+        uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: target/release-artifacts
+
+  advisories:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
