@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// For each top-level module, the other top-level modules that it uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Reports import cycles, which keep a reader from understanding one module at a time. Imports in tests are ignored.
+/// Reports import cycles, because modules in a cycle cannot be understood one at a time. Imports in tests are ignored.
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, root_text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {

@@ -8,8 +8,8 @@ pub const PAGE: &str = "docs/prototype-faults.md";
 /// Number of faults on the page. They all stay listed, because a fixed fault could come back.
 pub const FAULT_COUNT: usize = 23;
 
-/// The table row of one fault. The row lists the regression tests, and says how the fault was reintroduced to check
-/// that the tests catch the fault.
+/// The table row of one fault. The row lists the regression tests. To check those tests, the fault was reintroduced
+/// on purpose, and the row says how.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,

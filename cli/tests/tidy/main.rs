@@ -3,6 +3,7 @@
 //!
 //! Rules check a [`Tree`], which maps paths to file contents, so each rule can be tested on a synthetic tree.
 
+mod blocks;
 mod cycles;
 mod faults;
 mod pages;

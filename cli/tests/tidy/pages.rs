@@ -1,4 +1,5 @@
-//! The rules for documentation pages: every file they mention exists, and README.md and ARCHITECTURE.md are short.
+//! The rules for documentation pages: every file and section that they mention exists, the site lists each page, and
+//! README.md and ARCHITECTURE.md are short.
 
 use crate::tree::{GENERATED_FOLDERS, Tree};
 
@@ -7,6 +8,9 @@ const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.
 
 /// The heading of the section of ARCHITECTURE.md that says where to add new code.
 const RECIPES_HEADING: &str = "\n## Recipes";
+
+/// The table of contents of the site.
+pub const SUMMARY: &str = "docs/SUMMARY.md";
 
 /// The pages that a newcomer reads first stay within their size limits, because longer pages are not read to the end.
 pub fn short_pages(tree: &Tree) -> Vec<String> {
@@ -21,19 +25,42 @@ pub fn short_pages(tree: &Tree) -> Vec<String> {
 pub fn referenced_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in tree.files_with_suffix(".md") {
-        let folder = page.rsplit_once('/').map_or(String::new(), |(folder, _)| format!("{folder}/"));
+        let folder = folder_of(page);
         for mentioned in backticked(text).filter(|mentioned| is_path(tree, mentioned)) {
             if !exists(tree, mentioned) && !exists(tree, &format!("{folder}{mentioned}")) {
                 problems.push(format!("{page}: mentions {mentioned}, which does not exist"));
             }
         }
-        for target in link_targets(text).filter(|target| !target.is_empty() && !target.contains("://")) {
-            if !exists(tree, &resolve(&folder, target)) {
+        for (target, _) in link_targets(text).filter(|(target, _)| !target.is_empty()) {
+            if !exists(tree, &resolve(folder, target)) {
                 problems.push(format!("{page}: links to {target}, which does not exist"));
             }
         }
     }
     problems
+}
+
+/// Every `#section` in a link is a heading of the linked page.
+pub fn anchors(tree: &Tree) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (page, text) in tree.files_with_suffix(".md") {
+        for (target, anchor) in link_targets(text).filter(|(_, anchor)| !anchor.is_empty()) {
+            let linked = if target.is_empty() { page.to_owned() } else { resolve(folder_of(page), target) };
+            if tree.files.get(&linked).is_some_and(|text| !heading_anchors(text).any(|heading| heading == anchor)) {
+                problems.push(format!("{page}: links to #{anchor}, which is no heading of {linked}"));
+            }
+        }
+    }
+    problems
+}
+
+/// The table of contents lists every page in `docs/`. An unlisted page would be missing from the site.
+pub fn listed_pages(tree: &Tree) -> Vec<String> {
+    let summary = tree.files.get(SUMMARY).map_or("", String::as_str);
+    let listed: Vec<String> = link_targets(summary).map(|(target, _)| resolve("docs/", target)).collect();
+    let pages = tree.files_with_suffix(".md").map(|(page, _)| page).filter(|page| page.starts_with("docs/"));
+    let unlisted = pages.filter(|page| *page != SUMMARY && !listed.iter().any(|other| other == page));
+    unlisted.map(|page| format!("{SUMMARY}: does not list {page}")).collect()
 }
 
 /// Checks the recipes in ARCHITECTURE.md. A recipe lists files, each followed by names that must occur in that file.
@@ -60,7 +87,7 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
 }
 
 /// The texts between backticks.
-fn backticked(text: &str) -> impl Iterator<Item = &str> {
+pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
@@ -79,11 +106,27 @@ fn exists(tree: &Tree, path: &str) -> bool {
         || tree.files.range(folder.clone()..).next().is_some_and(|(key, _)| key.starts_with(&folder))
 }
 
-/// The targets of links in a page, `[text](target)` or `[text]: target`, without any `#section` suffix.
-fn link_targets(text: &str) -> impl Iterator<Item = &str> {
+/// The folder of a page, with a final slash unless it is the root.
+fn folder_of(page: &str) -> &str {
+    &page[..page.rfind('/').map_or(0, |slash| slash + 1)]
+}
+
+/// The anchors that mdBook and GitHub make from the headings of a page.
+fn heading_anchors(text: &str) -> impl Iterator<Item = String> {
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    prose.filter(|line| line.starts_with('#')).map(|heading| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        words.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
+    })
+}
+
+/// The file and the anchor of each link within the tree. A link is `[text](file#anchor)` or `[text]: file`. The file or
+/// the anchor may be empty.
+fn link_targets(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let reference_style = text.lines().filter_map(|line| Some(line.strip_prefix('[')?.split_once("]: ")?.1));
-    inline.chain(reference_style).filter_map(|target| target.split('#').next())
+    let internal = inline.chain(reference_style).filter(|target| !target.contains("://"));
+    internal.map(|target| target.split_once('#').unwrap_or((target, "")))
 }
 
 /// Resolves the link `target` of a page in `folder` to a path relative to the root.

@@ -1,13 +1,14 @@
 //! Each rule fires on a synthetic tree that violates it, and not on a tidy tree.
 
-use crate::{cycles, faults, pages, rules, tree::Tree};
+use crate::{blocks, cycles, faults, pages, rules, tree::Tree};
 
-const CORE_MANIFEST: &str =
-    "[package]\nname = \"iosdb-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
+const CORE_MANIFEST: &str = "[package]\nname = \"iosdb-core\"\ndescription = \"A\"\nrust-version.workspace = true\n\
+                             [dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
 
 fn manifest(name: &str, dependencies: &[&str]) -> String {
     let uses: String = dependencies.iter().map(|name| format!("{name}.workspace = true\n")).collect();
-    format!("[package]\nname = \"{name}\"\npublish = false\n[dependencies]\n{uses}[lints]\nworkspace = true\n")
+    let package = format!("[package]\nname = \"{name}\"\nrust-version.workspace = true\npublish = false\n");
+    format!("{package}[dependencies]\n{uses}[lints]\nworkspace = true\n")
 }
 
 /// A tree without violations.
@@ -23,10 +24,12 @@ fn tidy_tree() -> Tree {
         ("clippy.toml", ""),
         (
             "ARCHITECTURE.md",
-            "```\niosdb-core ->\nsim      -> iosdb-core\n```\nSee `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
+            "```text\niosdb-core ->\nsim      -> iosdb-core\n```\n\
+             See `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
              ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/src/lib.rs`: `extern crate` |\n",
         ),
-        ("README.md", "```sh\ncargo test --workspace\n```\n"),
+        ("README.md", "# A `b`, c\n[Up](#a-b-c)\n<!-- test: .ci/run -->\n```sh\ncargo test --workspace\n```\n"),
+        (pages::SUMMARY, "[Faults](prototype-faults.md)\n<!-- needs: systemd -->\n```sh\n# D\n```\n```toml\n```\n"),
         (".ci/run", "step tests cargo test --workspace\n"),
         ("scenarios/calm.ios", "ios-scenario 1\n# Nothing happens.\nexpect ok   # as always\n"),
     ]);
@@ -49,7 +52,7 @@ fn page_of_faults() -> String {
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
 }
 
-/// The output of a rule for the tidy tree with one file replaced or added.
+/// Replaces or adds one file in the tidy tree, and returns the problems that `rule` then reports.
 fn check(rule: rules::Rule, path: &str, text: &str) -> String {
     let mut tree = tidy_tree();
     tree.files.insert(path.to_string(), text.to_string());
@@ -78,7 +81,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let oversized = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 40] = [
+    let cases: [(rules::Rule, &str, &str, &str); 46] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -98,6 +101,8 @@ fn every_rule_fires() {
         (rules::linter_files, "core/clippy.toml", "", "may have a linter file"),
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
+        (rules::manifests, "sim/Cargo.toml", &manifest("sim", &[]).replace("rust-", ""), "workspace's rust-version"),
+        (rules::manifests, "core/Cargo.toml", &CORE_MANIFEST.replace("description", "a"), "without a description"),
         (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
@@ -106,6 +111,10 @@ fn every_rule_fires() {
         (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
         (pages::referenced_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see `core/gone/`\n", "mentions core/gone/"),
+        (pages::anchors, "docs/a.md", "[b](../README.md#a-b-c) [d](SUMMARY.md#d)\n", "a.md: links to #d, which"),
+        (pages::listed_pages, "docs/a.md", "# A\n", "does not list docs/a.md"),
+        (blocks::claimed_blocks, "a.md", "A\n\n  ```\n  ls\n  ```\n", "a.md:3: no test claims"),
+        (blocks::mentioned_commands, "a.md", "Run `ios gone`.\n", "a.md: mentions `ios gone`"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
         (pages::short_pages, "README.md", &oversized, "README.md: 10000 bytes, more than 8192"),
@@ -127,5 +136,32 @@ fn every_rule_fires() {
     let fired: Vec<rules::Rule> = cases.iter().map(|(rule, ..)| *rule).collect();
     for (position, rule) in rules::ALL.iter().enumerate() {
         assert!(fired.iter().any(|other| std::ptr::fn_addr_eq(*other, *rule)), "rule {position} never fires here");
+    }
+}
+
+#[test]
+fn a_block_needs_a_valid_claim() {
+    let block = |claim: &str| format!("<!-- {claim} -->\n```text\n$ ls\n```\n");
+    let problems = |text: String| check(blocks::claimed_blocks, "docs/a.md", &text);
+    assert!(problems(block("a remark")).contains("no test claims"));
+    assert!(problems(block("needs: time")).contains("which is none of"));
+    assert!(problems(block("test: gone")).contains("gone is neither"));
+    assert!(problems(block("test: f02_it_stays_away")).contains("nor a test whose file names this page"));
+    assert_eq!(problems(block("untested: it is slow").repeat(blocks::UNTESTED_MAX)), "");
+    assert!(problems(block("untested: it is slow").repeat(blocks::UNTESTED_MAX + 1)).contains("are untested"));
+}
+
+#[test]
+fn a_mentioned_command_needs_its_subcommand_and_its_options() {
+    let reference =
+        "## Global options\n`--json`\n### ios a\nios a <COMMAND>\n\n### ios a b\n`--to-do N`\n### ios c\n--d";
+    let problems = |command: &str| {
+        let mut tree = tidy_tree();
+        tree.files.extend([(blocks::REFERENCE.into(), reference.into()), ("a.md".into(), format!("`{command}`"))]);
+        blocks::mentioned_commands(&tree).concat()
+    };
+    assert_eq!(problems("ios a b key --to-do=1 [--json] -- program --other"), "");
+    for (command, word) in [("ios a c", "c"), ("ios a b --to", "--to"), ("ios a b --d", "--d")] {
+        assert!(problems(command).ends_with(&format!("lacks {word}")), "{command}");
     }
 }

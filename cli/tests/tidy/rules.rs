@@ -1,9 +1,10 @@
 //! The rules for code. Each returns one sentence for each violation.
 
 use crate::{
+    blocks::{claimed_blocks, mentioned_commands},
     cycles::import_cycles,
     faults::prototype_faults,
-    pages::{recipes, referenced_files, short_pages},
+    pages::{anchors, listed_pages, recipes, referenced_files, short_pages},
     tree::Tree,
 };
 use std::collections::BTreeSet;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 18] = [
+pub const ALL: [Rule; 22] = [
     headers,
     terse_comments,
     leftovers,
@@ -25,6 +26,10 @@ pub const ALL: [Rule; 18] = [
     dependency_graph,
     import_cycles,
     referenced_files,
+    anchors,
+    listed_pages,
+    claimed_blocks,
+    mentioned_commands,
     recipes,
     short_pages,
     scenarios,
@@ -38,7 +43,7 @@ pub fn headers(tree: &Tree) -> Vec<String> {
     headerless.map(|(path, _)| format!("{path}: does not begin with a `//!` header that says what it is for")).collect()
 }
 
-/// The maximum number of doc comments with only one or two words. Most such comments just repeat the name.
+/// How many doc comments in the repository may have only one or two words. Most such comments just repeat the name.
 pub const TERSE_COMMENTS_MAX: usize = 10;
 
 /// Doc comments carry information, such as a unit, a bound or a reason. The rule covers the help texts of options too.
@@ -174,18 +179,31 @@ pub fn linter_files(tree: &Tree) -> Vec<String> {
     nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
-/// Every workspace member takes lints and dependencies from the workspace, and only the core may be published.
+/// Every workspace member takes lints, dependencies and the minimum Rust version from the workspace. Only libraries and
+/// the program `ios` are published, each with a description.
 pub fn manifests(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, manifest) in members(tree) {
         if manifest.get("lints").and_then(|lints| lints.get("workspace")) != Some(&toml::Value::Boolean(true)) {
             problems.push(format!("{name}: does not inherit the workspace's lints"));
         }
-        let publish = manifest["package"].get("publish").and_then(toml::Value::as_bool);
-        if name != "iosdb-core" && publish != Some(false) {
-            problems.push(format!("{name}: is not `publish = false`"));
+        let package = &manifest["package"];
+        if package.get("rust-version").and_then(|version| version.get("workspace")).is_none() {
+            problems.push(format!("{name}: does not inherit the workspace's rust-version"));
         }
-        for (dependency, _) in dependencies(&manifest).filter(|(_, spec)| spec.get("workspace").is_none()) {
+        if package.get("publish").and_then(toml::Value::as_bool) != Some(false) {
+            if !name.starts_with("iosdb") {
+                problems.push(format!("{name}: is not `publish = false`"));
+            } else if package.get("description").is_none() {
+                problems.push(format!("{name}: is published without a description"));
+            }
+        }
+        // The core's tests depend on the store. If that dependency came from the workspace, it would have a version
+        // number, and the published crates would form a cycle.
+        let is_exempt = |dependency: &str| name == "iosdb-core" && dependency == "iosdb-store";
+        let not_inherited =
+            dependencies(&manifest).filter(|(used, spec)| spec.get("workspace").is_none() && !is_exempt(used));
+        for (dependency, _) in not_inherited {
             problems.push(format!(
                 "{name}: {dependency} is not taken from the workspace, which documents why each is needed"
             ));
@@ -281,7 +299,7 @@ pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
     let (readme, ci_script) = (text("README.md"), text(".ci/run"));
     let mut problems = Vec::new();
     if !readme.contains(COMMAND) {
-        problems.push(format!("README.md: does not say `{COMMAND}`, which is how this is tested"));
+        problems.push(format!("README.md: does not say `{COMMAND}`, the command that runs the tests"));
     }
     let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let commands = blocks.flat_map(str::lines).filter(|line| !line.contains(" dev "));

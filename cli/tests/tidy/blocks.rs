@@ -1,0 +1,99 @@
+//! The rules for commands in Markdown pages. A test runs each code block, or a comment above the block says why no test
+//! does. A command within a sentence is not run, but it must exist.
+
+use crate::{pages::backticked, tree::Tree};
+
+/// A unit test generates this page from the definition of the command line.
+pub const REFERENCE: &str = "docs/commands.md";
+/// Blocks in these languages hold files or output. Such a block counts as a command if a line starts with `$ `.
+const DATA_LANGUAGES: [&str; 5] = ["text", "toml", "ini", "yaml", "json"];
+/// Things that a block may need, but that the test machines lack.
+const NEEDS: [&str; 3] = ["systemd", "a kubelet", "the internet"];
+/// The number of blocks that no test runs, though one could. Lower it with each block that gets a test.
+pub const UNTESTED_MAX: usize = 4;
+
+/// The line above each block with a command or a program is one of these comments:
+/// - `<!-- test: NAME -->`, where NAME is the path of a script, or a test function whose file mentions the page;
+/// - `<!-- needs: WHAT -->`, with one of [`NEEDS`];
+/// - `<!-- untested: WHY -->`.
+pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
+    let (mut problems, mut untested) = (Vec::new(), Vec::new());
+    let tests = tests(tree);
+    let is_test_of = |test: &str, page: &str| tests.iter().any(|(name, file)| *name == test && file.contains(page));
+    for (page, text) in tree.files_with_suffix(".md") {
+        for (number, above) in command_blocks(text) {
+            let claim = above.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->")?.split_once(": "));
+            let problem = match claim {
+                Some(("test", test)) if tree.files.contains_key(test) || is_test_of(test, page) => continue,
+                Some(("test", test)) => format!("{test} is neither a script, nor a test whose file names this page"),
+                Some(("needs", what)) if NEEDS.contains(&what) => continue,
+                Some(("needs", what)) => format!("needs {what}, which is none of {NEEDS:?}"),
+                Some(("untested", _)) => {
+                    untested.push(format!("{page}:{number}"));
+                    continue;
+                }
+                _ => "no test claims this block; see \"Pages\" in CONTRIBUTING.md".to_owned(),
+            };
+            problems.push(format!("{page}:{number}: {problem}"));
+        }
+    }
+    if untested.len() > UNTESTED_MAX {
+        problems.push(format!("more than {UNTESTED_MAX} blocks are untested: {}", untested.join(", ")));
+    }
+    problems
+}
+
+/// For each block with a command or a program, the number of its first line, and the line above it.
+fn command_blocks(text: &str) -> Vec<(usize, &str)> {
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let fences: Vec<usize> = (0..lines.len()).filter(|index| lines[*index].starts_with("```")).collect();
+    let has_commands = |[start, end]: &&[usize; 2]| {
+        !DATA_LANGUAGES.contains(&&lines[*start][3..]) || lines[*start..*end].iter().any(|line| line.starts_with("$ "))
+    };
+    let blocks = fences.as_chunks().0.iter().filter(has_commands);
+    blocks.map(|[start, _]| (start + 1, lines[start.saturating_sub(1)])).collect()
+}
+
+/// The name of each test function, with the text of its file.
+fn tests(tree: &Tree) -> Vec<(&str, &str)> {
+    let names = |(_, text)| {
+        let functions = str::split(text, "#[test]\nfn ").skip(1);
+        functions.filter_map(move |rest| Some((rest.split_once('(')?.0, text)))
+    };
+    tree.files_with_suffix(".rs").flat_map(names).collect()
+}
+
+/// Checks each `ios ...` that a page mentions between backticks: [`REFERENCE`] must list its subcommands and its long
+/// options.
+pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
+    let reference = tree.files.get(REFERENCE).map_or("", String::as_str);
+    // The changelog names removed commands.
+    let pages = tree.files_with_suffix(".md").filter(|(page, _)| *page != "CHANGELOG.md");
+    let mut problems = Vec::new();
+    for (page, text) in pages {
+        for command in backticked(text).filter(|span| span.starts_with("ios ")) {
+            let unknown = unknown_word(reference, command);
+            problems.extend(unknown.map(|word| format!("{page}: mentions `{command}`, but {REFERENCE} lacks {word}")));
+        }
+    }
+    problems
+}
+
+fn unknown_word<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
+    let section = |heading: &str| reference.split_once(&format!("# {heading}\n"))?.1.split("\n#").next();
+    let words = command.split_whitespace().skip(1).take_while(|word| !["--", "|"].contains(word));
+    let (mut path, mut own_section) = ("ios".to_owned(), "");
+    for word in words.clone().take_while(|word| word.starts_with(char::is_lowercase)) {
+        path = format!("{path} {word}");
+        match section(&path) {
+            Some(text) => own_section = text,
+            None if own_section.is_empty() || own_section.contains("<COMMAND>\n") => return Some(word),
+            None => break,
+        }
+    }
+    let listed = format!("{own_section}{} --help --version", section("Global options").unwrap_or_default());
+    let is_listed =
+        |option| listed.split(|letter: char| !letter.is_alphanumeric() && letter != '-').any(|it| it == option);
+    let mut options = words.filter_map(|word| word.trim_matches(['[', ']']).split('=').next());
+    options.find(|word| word.starts_with("--") && !is_listed(*word))
+}
