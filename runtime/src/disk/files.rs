@@ -204,10 +204,11 @@ impl Files {
         // A file left by an earlier process under this name is overwritten in place. The file's space is not released
         // first, because another program might take that space, and then the node could not start again on a full disk.
         let mut file = self.folder.file(id, OFlags::WRONLY | OFlags::CREATE)?;
-        if file.metadata()?.len() > size {
-            file.set_len(size)?;
+        match file.metadata()?.len() {
+            0 => preallocate(&file, size)?,
+            length if length > size => file.set_len(size)?,
+            _ => {}
         }
-        preallocate(&file, size);
         // The file is opened without `O_DSYNC` and synced explicitly, because making each of the many small writes
         // durable on its own would take much longer.
         file.write_all(head)?;
@@ -416,13 +417,20 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
 /// zeros can become an extent of its own. An inode of ext4 holds four extents, and with more, each later sync also
 /// writes an extent block.
 #[cfg(target_os = "linux")]
-fn preallocate(file: &File, size: u64) {
-    // This only affects the layout. If the disk is full or broken, the writes that follow report it.
-    let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, size);
+fn preallocate(file: &File, size: u64) -> io::Result<()> {
+    use rustix::{fs::FallocateFlags, io::Errno};
+    match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, size) {
+        // The failed call has taken all free space. The caller must release it at once, for the sake of other programs.
+        Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
+        // Only the layout depends on this call. If the disk is broken, the writes that follow report it.
+        _ => Ok(()),
+    }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn preallocate(_: &File, _: u64) {}
+fn preallocate(_: &File, _: u64) -> io::Result<()> {
+    Ok(())
+}
 
 /// Allocates `range` so that it reads as zeros, without writing it. Returns false if the file system cannot do that.
 #[cfg(target_os = "linux")]

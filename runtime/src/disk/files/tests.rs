@@ -273,10 +273,12 @@ fn preallocation_reserves_space_and_keeps_the_content() {
     let (root, _) = fixture();
     let path = path_of(&root, SEGMENT);
     fs::write(&path, "left over").unwrap();
-    preallocate(&File::options().write(true).open(&path).unwrap(), 1 << 20);
+    preallocate(&File::options().write(true).open(&path).unwrap(), 1 << 20).unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"left over");
     let probe = File::create(root.path().join("probe")).unwrap();
-    let can_allocate = rustix::fs::fallocate(&probe, rustix::fs::FallocateFlags::empty(), 0, 1).is_ok();
+    // ZFS reports success, but reserves nothing.
+    let can_allocate = rustix::fs::fallocate(&probe, rustix::fs::FallocateFlags::empty(), 0, 1 << 20).is_ok()
+        && probe.metadata().unwrap().blocks() * 512 >= 1 << 20;
     assert_eq!(fs::metadata(&path).unwrap().blocks() * 512 >= 1 << 20, can_allocate);
 }
 
