@@ -23,8 +23,8 @@ const SERVERS: [&str; 6] = ["ios dev", "ios serve", "ios watch", " --follow ", "
 const READS: [&str; 8] =
     ["ios ls", "ios get", "ios count", "ios status", "ios doctor", "ios member ls", "cat ", "psql "];
 /// Commands that contain one of these strings print times, ids or log indexes. So their numbers are not compared.
-const VARYING: [&str; 8] =
-    ["ios status", "ios doctor", "ios member", "ios history", "ios diff", "/v3/", "curl -i", "ios backup"];
+const VARYING: [&str; 9] =
+    ["ios status", "ios doctor", "ios member", "ios history", "ios diff", "ios watch", "/v3/", "curl -i", "ios backup"];
 /// In commands, these paths are replaced by paths inside the terminal's temporary directory.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/var/lib", "/var/backups/ios", "/usr/local/bin"];
 /// The longest wait is that for a new database of Patroni on a busy machine.
@@ -160,19 +160,27 @@ impl Terminal {
             }
             return;
         };
+        let mut running = Vec::new();
         for step in transcript.split("\n$ ") {
             let (command, expected) = step.split_once('\n').unwrap_or((step, ""));
-            self.expect(command, expected);
+            let server_output = is_server(command).then(|| self.start_server(command));
+            self.expect(command, expected, server_output.as_deref());
+            running.extend(server_output.map(|output| (command, expected, output)));
+        }
+        // A background command prints nothing at first. Without this check, a page that omits its output would pass
+        // on most runs, and fail only if the command starts quickly.
+        for (command, expected, output) in running {
+            self.expect(command, expected, Some(&output));
         }
     }
 
-    fn expect(&mut self, command: &str, expected: &str) {
+    /// Compares the output of a command with the page. Runs the command, unless it already writes to `server_output`.
+    fn expect(&mut self, command: &str, expected: &str, server_output: Option<&Path>) {
         let started = Instant::now();
-        let server_output = is_server(command).then(|| self.start_server(command));
         let is_repeatable = server_output.is_some() || READS.iter().any(|read| command.starts_with(read));
         let varies = VARYING.iter().any(|part| command.contains(part));
         loop {
-            let (code, output) = server_output.clone().map_or_else(|| self.execute(command), |output| (0, output));
+            let (code, output) = server_output.map_or_else(|| self.execute(command), |output| (0, output.to_owned()));
             let printed = text_of(&output);
             let shown = allow_for_load(expected, &printed);
             // A command may fail only if the page shows its output, because then the failure is intended.
@@ -208,7 +216,7 @@ fn text_of(path: &Path) -> String {
 }
 
 fn is_server(command: &str) -> bool {
-    SERVERS.iter().any(|part| command.contains(part))
+    command.ends_with(" &") || SERVERS.iter().any(|part| command.contains(part))
 }
 
 /// Returns the expected output. That is normally `page`. But the load of other tests can cause findings of
