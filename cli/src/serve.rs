@@ -10,7 +10,7 @@ use crate::{
     nonblocking_output,
     options::{Global, MemberArguments, Serve},
     output::notice,
-    serve_command::ServeCommand,
+    serve_command::{ServeCommand, systemctl},
     shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
     signals, systemd,
 };
@@ -137,7 +137,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
         End::Fenced(fault) => {
             let mut error = CommandError::fenced(&fault);
             if matches!(fault, Fault::Disk { .. }) {
-                error.message.extend(command.text().map(|text| format!(": {text}")));
+                error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
             error.message.extend(new_disk::advice::for_fault(&fault, file, command));
             Err(error)
@@ -179,8 +179,11 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         return CommandError::new(Exit::Usage, message);
     }
     let next_command = match &error {
-        ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
-        ServerError::Directory(Formatted(_)) => command.text(),
+        ServerError::Directory(Missing(_) | Blank(_)) => match systemctl("restart") {
+            Some(restart) => Some(format!("{} && {restart}", command.init_text())),
+            None => command.text().map(|text| format!("{text} --init")),
+        },
+        ServerError::Directory(Formatted(_)) => command.start_text(),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(find_listener(address.port()))
         }

@@ -52,6 +52,11 @@ impl ServeCommand<'_> {
         Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
     }
 
+    /// The command that starts this member again: by its service if it has one, so that it keeps its user and limits.
+    pub fn start_text(&self) -> Option<String> {
+        systemctl("restart").or_else(|| self.text())
+    }
+
     /// The command that formats the data directory for a new cluster.
     pub fn init_text(&self) -> String {
         let path = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
@@ -61,27 +66,29 @@ impl ServeCommand<'_> {
 
     /// Describes this process for the other members. `client` is the member's client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
-        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
-            Some(pid) => pid == *std::process::id().to_string(),
-            // systemd before version 248 does not set the variable.
-            None => std::os::unix::process::parent_id() == 1,
-        };
-        let service = service(&cgroups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
-        let (start, stop) = match service {
-            Some((systemctl, unit)) => (format!("{systemctl} restart {unit}"), format!("{systemctl} stop {unit}")),
-            None => (self.text()?, format!("kill {}", std::process::id())),
-        };
         let launch = Launch {
             machine: machine(),
-            start,
-            stop,
+            start: self.start_text()?,
+            stop: systemctl("stop").unwrap_or_else(|| format!("kill {}", std::process::id())),
             config: self.config.map_or(Some(String::new()), absolute_text)?,
             data: absolute_text(self.data)?,
             client: client.cloned().unwrap_or_default(),
         };
         Some(launch).filter(Launch::is_printable)
     }
+}
+
+/// The command that applies `action` to the systemd service of this process, such as `systemctl stop ios`. None if the
+/// process is not a service.
+pub fn systemctl(action: &str) -> Option<String> {
+    env::var_os("INVOCATION_ID")?;
+    let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
+        Some(pid) => pid == *std::process::id().to_string(),
+        // systemd before version 248 does not set the variable.
+        None => std::os::unix::process::parent_id() == 1,
+    };
+    service(&cgroups, is_main_process).map(|(systemctl, unit)| format!("{systemctl} {action} {unit}"))
 }
 
 /// Finds the systemd service that runs this member. `cgroups` is the text of `/proc/self/cgroup`. Returns the

@@ -3,8 +3,8 @@
 
 use crate::{
     client_tls::at,
-    config::ClusterFile,
-    serve_command::ServeCommand,
+    config::{ClusterFile, Replace},
+    serve_command::{ServeCommand, systemctl},
     shell_commands::{absolute_text, quoted},
 };
 use iosdb_client::driver::ask_status;
@@ -76,12 +76,26 @@ pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) 
 fn replacement_advice(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
     let running_address = others.clone().find(|address| ask_status(at(address.as_str()), STATUS_TIMEOUT).is_ok());
-    let join_command = format!("{} --join {} --replace", command.text()?, quoted(running_address.or(others.next())?));
+    let endpoint = quoted(running_address.or(others.next())?);
+    let (condition, join_command) = match systemctl("restart") {
+        Some(restart) => (service_condition(file.replace), restart),
+        None => ("", format!("{} --join {endpoint} --replace", command.text()?)),
+    };
     let data = absolute_text(command.data)?;
     let data = data.trim_end_matches('/');
     let line = match leftovers {
         Leftovers::Nothing => join_command,
         Leftovers::Files => format!("mv {} {} && {join_command}", quoted(data), quoted(&format!("{data}.lost"))),
     };
-    Some(format!("\nIf the data of this member is lost for good, an empty directory can take its place:\n  {line}"))
+    Some(format!(
+        "\nIf the data of this member is lost for good, an empty directory can take its place{condition}:\n  {line}"
+    ))
+}
+
+/// A service cannot be given `--join`, so it depends on automatic replacement.
+fn service_condition(replace: Replace) -> &'static str {
+    match replace {
+        Replace::Auto => " (it becomes a voter after `replace_after`, or at once by `ios member replace`)",
+        Replace::Manual => ", after you have set `replace = \"auto\"` in [node]",
+    }
 }
