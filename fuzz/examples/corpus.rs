@@ -1,12 +1,13 @@
 //! Writes the samples of every target to its corpus directory and leaves other files there unchanged.
 //!
-//! `cargo run -p fuzz --example corpus`
+//! `cargo run -p fuzz --example corpus [DIRECTORY]`. The default directory is `fuzz/corpus`.
 
-use std::{fs, io, path::Path};
+use std::{env, fs, io, path::Path};
 
 fn main() -> io::Result<()> {
+    let root = env::args_os().nth(1).map_or(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"), Into::into);
     for target in fuzz::TARGETS {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target.name);
+        let folder = root.join(target.name);
         fs::create_dir_all(&folder)?;
         for (name, bytes) in (target.samples)() {
             fs::write(folder.join(name), bytes)?;

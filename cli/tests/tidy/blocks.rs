@@ -9,15 +9,12 @@ pub const REFERENCE: &str = "docs/commands.md";
 const DATA_LANGUAGES: [&str; 5] = ["text", "toml", "ini", "yaml", "json"];
 /// Things that a block may need, but that the test machines lack.
 const NEEDS: [&str; 3] = ["systemd", "a kubelet", "the internet"];
-/// The number of blocks that no test runs, though one could. Lower it with each block that gets a test.
-pub const UNTESTED_MAX: usize = 4;
 
 /// The line above each block with a command or a program is one of these comments:
 /// - `<!-- test: NAME -->`, where NAME is the path of a script, or a test function whose file mentions the page;
-/// - `<!-- needs: WHAT -->`, with one of [`NEEDS`];
-/// - `<!-- untested: WHY -->`.
+/// - `<!-- needs: WHAT -->`, with one of [`NEEDS`].
 pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
-    let (mut problems, mut untested) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
     let tests = tests(tree);
     let is_test_of = |test: &str, page: &str| tests.iter().any(|(name, file)| *name == test && file.contains(page));
     for (page, text) in tree.files_with_suffix(".md") {
@@ -28,17 +25,10 @@ pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
                 Some(("test", test)) => format!("{test} is neither a script, nor a test whose file names this page"),
                 Some(("needs", what)) if NEEDS.contains(&what) => continue,
                 Some(("needs", what)) => format!("needs {what}, which is none of {NEEDS:?}"),
-                Some(("untested", _)) => {
-                    untested.push(format!("{page}:{number}"));
-                    continue;
-                }
                 _ => "no test claims this block; see \"Pages\" in CONTRIBUTING.md".to_owned(),
             };
             problems.push(format!("{page}:{number}: {problem}"));
         }
-    }
-    if untested.len() > UNTESTED_MAX {
-        problems.push(format!("more than {UNTESTED_MAX} blocks are untested: {}", untested.join(", ")));
     }
     problems
 }

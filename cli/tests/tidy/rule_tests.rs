@@ -147,8 +147,7 @@ fn a_block_needs_a_valid_claim() {
     assert!(problems(block("needs: time")).contains("which is none of"));
     assert!(problems(block("test: gone")).contains("gone is neither"));
     assert!(problems(block("test: f02_it_stays_away")).contains("nor a test whose file names this page"));
-    assert_eq!(problems(block("untested: it is slow").repeat(blocks::UNTESTED_MAX)), "");
-    assert!(problems(block("untested: it is slow").repeat(blocks::UNTESTED_MAX + 1)).contains("are untested"));
+    assert_eq!(problems(block("needs: systemd")), "");
 }
 
 #[test]
