@@ -138,7 +138,8 @@ impl Follower {
     /// A follower that continues the archive with this catalog, which may be empty.
     pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
-        let last = catalog.segments.last().map(|segment| segment.end).or(base);
+        // Without segments, the stream starts at the first base. A later one would leave a gap between the two.
+        let last = catalog.segments.last().map(|segment| segment.end).or(catalog.bases.first().copied());
         let is_after_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
         Self {
             options,

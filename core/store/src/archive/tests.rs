@@ -55,6 +55,13 @@ fn a_base_is_pruned_only_if_both_clocks_say_it_is_old() {
     assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);
 }
 
+/// Found by seed 71020365: a base that seemed to fail was taken again, and the follower died before its first segment.
+#[test]
+fn an_archive_without_segments_continues_at_its_first_base() {
+    let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(9000));
+    assert_eq!(follower.poll(Time::ZERO)[0], Task::Read(BackupRequest::Read { position: 3, time: UnixTime(3000) }));
+}
+
 #[test]
 fn a_cluster_below_the_insight_level_cannot_be_followed() {
     assert!(Store::default().check(Access::Write, &encode_list(&[Operation::Backup(BackupRequest::Follow)])).is_err());
