@@ -383,6 +383,9 @@ impl Ghost {
             return;
         }
         self.refine(now, node, |mapping| mapping.on_restart(node, recovered));
+        if recovered.loss {
+            self.on_incomplete_log_read(node, recovered);
+        }
         self.checks.count(Oracle::Recovery);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
             index: Index(index),
