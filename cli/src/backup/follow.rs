@@ -194,10 +194,21 @@ impl Worker {
                     self.folder, copy.head.revision, copy.bytes
                 ));
                 done.base = copy.point;
+                done.listed = self.list();
             }
             Task::Delete(object) => self.folder.join(&object.name(self.cluster)).delete()?,
         }
         Ok(done)
+    }
+
+    /// The objects of this cluster. A failure only causes a warning, because a failed task would store another base.
+    fn list(&self) -> Vec<Object> {
+        let names = self.folder.list().unwrap_or_else(|error| {
+            notice(format_args!("warning: {error}. Files of failed uploads may outlive --keep-for"));
+            Vec::new()
+        });
+        let objects = names.iter().filter_map(|name| Object::parse(name));
+        objects.filter(|(cluster, _)| *cluster == self.cluster).map(|(_, object)| object).collect()
     }
 
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the

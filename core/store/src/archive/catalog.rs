@@ -132,13 +132,17 @@ pub struct Catalog {
 impl Catalog {
     pub fn new(cluster: ClusterId, objects: impl IntoIterator<Item = Object>) -> Self {
         let mut catalog = Self { cluster, bases: BTreeSet::new(), segments: BTreeSet::new() };
+        catalog.extend(objects);
+        catalog
+    }
+
+    pub(super) fn extend(&mut self, objects: impl IntoIterator<Item = Object>) {
         for object in objects {
             match object {
-                Object::Base(point) => catalog.bases.insert(point),
-                Object::Segment(period) => catalog.segments.insert(period),
+                Object::Base(point) => self.bases.insert(point),
+                Object::Segment(period) => self.segments.insert(period),
             };
         }
-        catalog
     }
 
     /// The segments that continue the stream from `base` on, up to the first gap.

@@ -54,7 +54,7 @@ pub enum Task {
     Read(BackupRequest),
     Write(BackupRequest),
     Store(Object, Bytes),
-    /// Store a backup as [`Object::Base`].
+    /// Store a backup as [`Object::Base`], and then list the archive.
     TakeBase,
     Delete(Object),
 }
@@ -65,6 +65,9 @@ pub struct Done {
     /// The cluster's reply, if the task was a read or a write.
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
+    /// The objects that were listed after a base. Only a listing reveals a base whose task has failed after it took
+    /// effect, or a late segment of an earlier follower. Unknown objects would never be pruned.
+    pub listed: Vec<Object>,
 }
 
 /// Something to tell the operator. The follower goes on, except after [`FollowError::Diverged`].
@@ -228,7 +231,9 @@ impl Follower {
 
     /// Ends a task. `done` is `None` if it has failed.
     pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
-        let (has_succeeded, Done { reply, base }) = (done.is_some(), done.unwrap_or_default());
+        let (has_succeeded, Done { reply, base, listed }) = (done.is_some(), done.unwrap_or_default());
+        // A listing may contain an object that was pruned meanwhile. That object is then deleted a second time.
+        self.catalog.extend(listed);
         match task {
             Task::Read(_) => self.on_read(now, reply.as_deref())?,
             Task::Write(_) => self.on_written(now, reply.as_deref())?,

@@ -82,7 +82,8 @@ fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
         let mut tasks = follower.poll(Time::ZERO);
         let Task::Read(read) = tasks[0] else { panic!("not a read") };
         store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-        let result = follower.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), base: None }));
+        let result =
+            follower.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), ..Done::default() }));
         tasks.extend(follower.poll(Time::ZERO));
         (result, tasks.contains(&Task::TakeBase))
     };
