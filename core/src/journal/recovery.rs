@@ -94,7 +94,7 @@ pub(super) fn read_log(
 ) -> Result<Tail, JournalError> {
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
-    let mut record_count = None;
+    let (mut record_count, mut previous_end) = (None, None);
     for segment in segments(files, oldest, newest) {
         let opened = open_segment(disk, files, nonce, segment)?;
         let mut end = SegmentEnd::Open;
@@ -107,13 +107,16 @@ pub(super) fn read_log(
         tail.segments.push((segment, Index::ZERO));
         record_count = match opened {
             Some(opened) => Some(read_segment(disk, &opened, end, fold, &mut tail)),
-            None if end == SegmentEnd::Exactly(0) => None,
+            // Even an empty segment says where its predecessor ends. If no other segment does, records behind a torn
+            // one have reappeared there. The loss makes them uncertain, so that no later commit index covers them.
+            None if end == SegmentEnd::Exactly(0) && previous_end != Some(SegmentEnd::Sealed) => None,
             None => {
                 fold.replay((segment, 0), StoredRecord::Loss);
                 tail.items.push(StoredRecord::Loss);
                 None
             }
         };
+        previous_end = Some(end);
     }
     tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
     Ok(tail)
@@ -145,7 +148,7 @@ struct OpenSegment {
 enum SegmentEnd {
     /// The segment has exactly this many records. All of them were durable and sealed before the successor was used.
     Exactly(u32),
-    /// The number is unknown, but all records were durable and sealed.
+    /// The number is unknown. All records were durable and sealed, except for those behind a torn one.
     Sealed,
     /// This is the newest segment, so its last round may be torn.
     Open,
@@ -181,11 +184,8 @@ fn open_segment(
 /// The number of records in a segment, as stated by one of the two following segments: `next`, or else `after_next`.
 fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after_next: Option<&OpenSegment>) -> SegmentEnd {
     let begin = |segment: &OpenSegment| segment.header.begin;
-    let Some(next) = next else { return SegmentEnd::Sealed };
-    let count = match begin(next) {
-        Some(begin) => Some(begin.cut),
-        None => records_before(disk, next).or_else(|| after_next.and_then(begin)?.previous_records),
-    };
+    let count = next.and_then(|next| begin(next).map(|begin| begin.cut).or_else(|| records_before(disk, next)));
+    let count = count.or_else(|| after_next.and_then(begin)?.previous_records);
     count.map_or(SegmentEnd::Sealed, SegmentEnd::Exactly)
 }
 

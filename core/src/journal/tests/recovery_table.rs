@@ -122,3 +122,34 @@ fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     assert!(recovered.entries.iter().all(|entry| !entry.committed && entry.unknown.is_none()));
     assert!(!recovered.loss);
 }
+
+/// An acceptance of view 2 survives behind a torn record, and is dropped. Later, the batch of view 1 is committed. If
+/// the dropped acceptance reappeared unnoticed, the commit index record would commit the wrong batch.
+#[test]
+fn a_record_behind_a_torn_one_is_never_committed() {
+    let options = options(RECORDS, 4096);
+    for lost_segments in [&[2][..], &[3], &[2, 3]] {
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+        harness.append_in_rounds([accepted(1, 1), accepted(1, 2)]);
+        harness.run_until_idle();
+        harness.append(accepted(2, 3));
+        harness.append(accepted(2, 1));
+        harness.settle();
+        let torn_offset = data_offset(RECORDS) + 2 * record_bytes();
+        harness.disk.write(FileId::Segment(1), torn_offset, &vec![0; record_bytes() as usize]);
+        let mut harness = harness.reopen(&options).reopen(&options).reopen(&options);
+        harness.append_in_rounds([commit_index(1)]);
+        harness.run_until_idle();
+        for segment in lost_segments {
+            assert!(harness.disk.files.remove(&FileId::Segment(*segment)).is_some());
+        }
+        let recovered = harness.reopen(&options).recovered;
+        let first = &recovered.entries[0];
+        let accepted_view = first.accepted.as_ref().unwrap().0;
+        if lost_segments.len() == 1 {
+            assert_eq!((accepted_view, first.committed, recovered.loss), (view(1), true, false), "{lost_segments:?}");
+        } else {
+            assert_eq!((accepted_view, first.committed, first.certain), (view(2), false, false));
+        }
+    }
+}
