@@ -331,8 +331,9 @@ impl Log {
             Some((_, stored_batch)) if entry.committed && stored_batch.digest() != batch.digest() => {
                 return Err(Diverged(index));
             }
+            // An uncertain record may lie behind a torn one, where the next recovery may not find it.
             Some((accepted, stored_batch))
-                if *accepted == view && stored_batch.digest() == batch.digest() && !repaired =>
+                if *accepted == view && stored_batch.digest() == batch.digest() && !repaired && entry.certain =>
             {
                 return Ok(Acceptance { needs_record: false, repaired, committed });
             }
