@@ -194,7 +194,9 @@ impl Worker {
                     self.folder, copy.head.revision, copy.bytes
                 ));
                 done.base = copy.point;
-                done.listed = self.list();
+                if self.arguments.keep_for.is_some() {
+                    done.listed = self.list();
+                }
             }
             Task::Delete(object) => self.folder.join(&object.name(self.cluster)).delete()?,
         }

@@ -54,7 +54,7 @@ pub enum Task {
     Read(BackupRequest),
     Write(BackupRequest),
     Store(Object, Bytes),
-    /// Store a backup as [`Object::Base`], and then list the archive.
+    /// Store a backup as [`Object::Base`], and then list the archive if it is pruned.
     TakeBase,
     Delete(Object),
 }

@@ -272,7 +272,7 @@ impl<'a> Run<'a> {
                 done.base = filter.point();
                 self.objects.extend(done.base.map(|base| (Object::Base(base), (content.into(), index))));
                 self.first_base = self.first_base.or(done.base);
-                done.listed = self.objects.keys().copied().collect();
+                done.listed = self.objects.keys().copied().filter(|_| self.options.keep_for.is_some()).collect();
             }
             Task::Delete(object) => {
                 self.marks.insert(Mark::ArchivePruned);
