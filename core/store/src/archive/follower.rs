@@ -131,6 +131,8 @@ pub struct Follower {
     /// Whether the cluster may have diverged from the archive. A successful read clears this flag. No base is taken
     /// while it is set, so the archive gets no base from a diverged cluster.
     may_have_diverged: bool,
+    /// The last base, if it is ahead of the segments. The first read starts there, only to detect a divergence.
+    unverified_base: Option<Point>,
     next_periodic_base: Time,
     base_retry_delay: Span,
     /// After [`Follower::drain`]: how many more reads must reach the end of the stream.
@@ -154,6 +156,7 @@ impl Follower {
             queue: VecDeque::new(),
             needs_base_from: last.map(|last| last.position).filter(is_after_gap),
             may_have_diverged: last.is_some(),
+            unverified_base: base.filter(|base| last.is_some_and(|last| last.position < base.position)),
             next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
             base_retry_delay: options.retry_after,
             reads_left: None,
@@ -182,10 +185,8 @@ impl Follower {
         if let Some(open_segment) = self.open_segment {
             let may_read = self.queue.len() < self.options.queued_segments && self.reads_left != Some(0);
             if may_read && begin(&mut self.timers.read) {
-                tasks.push(Task::Read(BackupRequest::Read {
-                    position: open_segment.end.position,
-                    time: open_segment.end.time,
-                }));
+                let Point { position, time, .. } = self.unverified_base.unwrap_or(open_segment.end);
+                tasks.push(Task::Read(BackupRequest::Read { position, time }));
             }
             let is_base_due = self.needs_base_from.is_some() || now >= self.next_periodic_base;
             if is_base_due && !self.may_have_diverged && begin(&mut self.timers.base) {
@@ -248,8 +249,12 @@ impl Follower {
         self.timers.read = now + self.options.retry_after;
         self.may_have_diverged = true;
         let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
-        let end = open_segment.end;
+        let end = self.unverified_base.unwrap_or(open_segment.end);
         match page_in(reply) {
+            Ok(Some(_)) | Err(FollowError::Refused(ExecutionError::Compacted(_))) if self.unverified_base.is_some() => {
+                (self.unverified_base, self.timers.read) = (None, now);
+                Ok(())
+            }
             Ok(Some(page)) if page.first == end.position => {
                 if page.end.position > page.first {
                     page.encode(&mut self.pages);

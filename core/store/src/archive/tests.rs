@@ -57,9 +57,27 @@ fn a_base_is_pruned_only_if_both_clocks_say_it_is_old() {
 
 /// Found by seed 71020365: a base that seemed to fail was taken again, and the follower died before its first segment.
 #[test]
-fn an_archive_without_segments_continues_at_its_first_base() {
-    let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(9000));
-    assert_eq!(follower.poll(Time::ZERO)[0], Task::Read(BackupRequest::Read { position: 3, time: UnixTime(3000) }));
+fn an_archive_without_segments_verifies_its_last_base_and_continues_at_its_first() {
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    // The cluster has made its eighth change at `time`. Returns the position and the result of the first two reads.
+    let resume = |time| {
+        let mut store = Store::default();
+        store.set_time_of_day(UnixTime(1000));
+        store.apply(&at, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
+        for change in 1..=8 {
+            store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }));
+            store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
+        }
+        let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
+        [Time::ZERO, Time::ZERO + Span::secs(1)].map(|now| {
+            let (task, mut reply) = (follower.poll(now).remove(0), Vec::new());
+            let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
+            store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
+            (position, follower.finish(now, &task, Some(Done { reply: Some(reply.into()), ..Done::default() })))
+        })
+    };
+    assert_eq!(resume(8000), [(8, Ok(())), (3, Ok(()))]);
+    assert_eq!(resume(9000)[0], (8, Err(FollowError::Diverged(point(8)))));
 }
 
 #[test]
