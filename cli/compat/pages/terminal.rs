@@ -209,10 +209,11 @@ impl Drop for Terminal {
     }
 }
 
-/// The text of a file, without the notices that `ios lock` prints if a busy machine delays the cluster.
+/// The text of a file, without the notices of `ios lock` and `ios register` that a busy machine causes.
 fn text_of(path: &Path) -> String {
+    let is_retry = |line: &str| line.contains("trying again") || line.ends_with(" is registered again\n");
     let bytes = fs::read(path).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).split_inclusive('\n').filter(|line| !line.starts_with("trying again: ")).collect()
+    String::from_utf8_lossy(&bytes).split_inclusive('\n').filter(|line| !is_retry(line)).collect()
 }
 
 fn is_server(command: &str) -> bool {
