@@ -54,6 +54,8 @@ pub(super) struct Fold<'r> {
     /// The position of the latest incarnation's first record, not counting the records that it copied. `None` while
     /// the position is unknown.
     incarnation_start: Option<Position>,
+    /// The starts of later incarnations, each with the number of its copies that are still to be replayed.
+    next_starts: Vec<(Position, u32)>,
     /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
 }
@@ -82,6 +84,7 @@ impl<'r> Fold<'r> {
             losses: Vec::new(),
             repaired_losses: Vec::new(),
             incarnation_start: None,
+            next_starts: Vec::new(),
             divergence: None,
         }
     }
@@ -97,14 +100,17 @@ impl<'r> Fold<'r> {
         self.base.plus(self.evicted.len() as u64)
     }
 
-    /// Notes that the records from `position` on were written by a new incarnation; earlier records already existed
-    /// when it started.
-    pub(super) fn begin_incarnation(&mut self, position: Position) {
-        self.incarnation_start = Some(position);
+    /// Notes that a new incarnation has written `segment`. Its own records follow after `copies` records of earlier
+    /// incarnations. The copies are counted, because the next restart may have moved them to the next segment.
+    pub(super) fn begin_incarnation(&mut self, segment: u64, copies: u32) {
+        self.next_starts.push(((segment, copies), copies));
     }
 
     /// Replays the next record.
     pub(super) fn replay(&mut self, position: Position, item: StoredRecord) {
+        let starts = self.next_starts.extract_if(.., |(_, copies)| *copies == 0).map(|(start, _)| start);
+        self.incarnation_start = self.incarnation_start.max(starts.max());
+        self.next_starts.iter_mut().for_each(|(_, copies)| *copies -= 1);
         if item.index().is_some_and(|index| index > self.last_evicted()) {
             self.held_bytes += item.payload().map_or(0, |payload| payload.len());
         }

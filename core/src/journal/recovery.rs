@@ -97,19 +97,21 @@ pub(super) fn read_log(
     let (mut record_count, mut previous_end) = (None, None);
     for segment in segments(files, oldest, newest) {
         let opened = open_segment(disk, files, nonce, segment)?;
-        let mut end = SegmentEnd::Open;
+        let (mut end, mut is_followed) = (SegmentEnd::Open, false);
         if segment < newest {
             let next = open_segment(disk, files, nonce, segment + 1)?;
             let after_next = if segment + 1 < newest { open_segment(disk, files, nonce, segment + 2)? } else { None };
             end = end_of(disk, next.as_ref(), after_next.as_ref());
+            is_followed = next.is_some();
         }
         (tail.cut, tail.previous_records, tail.items) = (0, record_count, Vec::new());
         tail.segments.push((segment, Index::ZERO));
         record_count = match opened {
             Some(opened) => Some(read_segment(disk, &opened, end, fold, &mut tail)),
-            // Even an empty segment says where its predecessor ends. If no other segment does, records behind a torn
-            // one have reappeared there. The loss makes them uncertain, so that no later commit index covers them.
-            None if end == SegmentEnd::Exactly(0) && previous_end != Some(SegmentEnd::Sealed) => None,
+            // An empty segment is no loss, with two exceptions. It may represent a longer gap. Or only it knew where
+            // its predecessor ends, so that records behind a torn one have reappeared. The loss makes them uncertain,
+            // and no later commit index covers them.
+            None if end == SegmentEnd::Exactly(0) && is_followed && previous_end != Some(SegmentEnd::Sealed) => None,
             None => {
                 fold.replay((segment, 0), StoredRecord::Loss);
                 tail.items.push(StoredRecord::Loss);
@@ -208,23 +210,20 @@ fn read_segment(
     tail: &mut Tail,
 ) -> u32 {
     let segment = opened.header.segment;
+    if let Some(begin) = opened.header.begin {
+        fold.begin_incarnation(segment, begin.copies);
+    }
     let mut tail_records = Vec::new();
     let mut reader = SegmentReader::new(disk, opened, end);
     let (mut highest_index, last_seal_start) = (Index::ZERO, reader.read_table());
     let records = reader.read(|ordinal, item, intact_header| {
         highest_index = highest_index.max(item.index().unwrap_or(Index::ZERO));
-        if opened.header.begin.is_some_and(|begin| ordinal == begin.copies) {
-            fold.begin_incarnation((segment, ordinal));
-        }
         if end == SegmentEnd::Open && ordinal >= last_seal_start {
             tail_records.push(item.clone());
         }
         intact_header.into_iter().for_each(|header| fold.locate(header));
         fold.replay((segment, ordinal), item);
     });
-    if let Some(begin) = opened.header.begin {
-        fold.begin_incarnation((segment, begin.copies));
-    }
     tail.cut = last_seal_start;
     tail.items.extend(tail_records);
     tail.promised = tail.promised.max(opened.header.promised).max(reader.promised);

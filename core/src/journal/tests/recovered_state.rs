@@ -68,7 +68,7 @@ fn describe(recovered: &Recovered) -> String {
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let replay = &mut |_: &[u8]| true;
     let mut fold = Fold::new(Index::ZERO, replay);
-    fold.begin_incarnation((1, 0));
+    fold.begin_incarnation(1, 0);
     items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.replay((1, ordinal), item));
     expected.assert_eq(&describe(&fold.finish(identity(), None).0));
 }
@@ -329,6 +329,33 @@ fn the_end_of_a_repair_does_not_cover_losses_among_records_of_the_same_incarnati
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
     .assert_eq(&describe(&harness.reopen(&options).recovered));
+}
+
+#[test]
+fn the_end_of_a_repair_covers_no_more_after_restarts_have_copied_it() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), Record::Whole]);
+    harness.run_until_idle();
+    for restarts in 0..4 {
+        let mut damaged = harness.clone();
+        destroy_record(&mut damaged.disk, 1, 32, 1);
+        assert!(damaged.reopen(&options).recovered.loss, "after {restarts} restarts");
+        harness = harness.reopen(&options);
+    }
+}
+
+#[test]
+fn a_gap_that_begins_with_an_empty_segment_is_a_loss() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options).reopen(&options);
+    harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
+    harness.run_until_idle();
+    let mut harness = harness.reopen(&options);
+    for segment in [1, 2] {
+        assert!(harness.disk.files.remove(&FileId::Segment(segment)).is_some());
+    }
+    assert!(harness.reopen(&options).recovered.loss);
 }
 
 #[test]
