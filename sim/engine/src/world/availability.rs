@@ -29,7 +29,10 @@ use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::An
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, NEWEST_LEVEL, Node, NodeId, NodeSet, Note, Options,
     Span, Time, View,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
+    message::{
+        Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
+        Status,
+    },
 };
 use std::collections::BTreeSet;
 
@@ -275,12 +278,13 @@ impl World {
         }
     }
 
-    /// Marks a member as disturbed if its program is too old to read a message that arrives. That happens if an old
-    /// program is started again just as the level is raised.
+    /// Marks a member as disturbed if its program is too old to read a message that arrives, or too old for a peer.
+    /// That happens if an old program is started again just as the level is raised.
     #[inline]
     pub(super) fn observe_level(&mut self, id: NodeId, message: &PeerMessage) {
         let level = self.processes[usize::from(id.0)].level;
-        if level < NEWEST_LEVEL && message.level() > level {
+        let is_refused = matches!(message, PeerMessage::Refused { why: LinkRefusal::Version, .. });
+        if level < NEWEST_LEVEL && (is_refused || message.level() > level) {
             self.availability.disturb(id, self.queue.now());
         }
     }
