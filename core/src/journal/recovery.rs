@@ -108,9 +108,9 @@ pub(super) fn read_log(
         tail.segments.push((segment, Index::ZERO));
         record_count = match opened {
             Some(opened) => Some(read_segment(disk, &opened, end, fold, &mut tail)),
-            // An empty segment is no loss, with two exceptions. It may represent a longer gap. Or only it knew where
-            // its predecessor ends, so that records behind a torn one have reappeared. The loss makes them uncertain,
-            // and no later commit index covers them.
+            // A missing segment without records is no loss, with two exceptions. If its successor is missing too, it
+            // represents the whole gap. If its predecessor's end is unknown, records behind a torn write may have
+            // reappeared there. The loss makes those records uncertain, so no later commit index record covers them.
             None if end == SegmentEnd::Exactly(0) && is_followed && previous_end != Some(SegmentEnd::Sealed) => None,
             None => {
                 fold.replay((segment, 0), StoredRecord::Loss);
