@@ -423,6 +423,7 @@ impl Display for Fact {
             }
             Fact::Loss => f.write_str("loss"),
             Fact::Whole => f.write_str("whole"),
+            Fact::Barrier => f.write_str("barrier"),
             Fact::Slot { ordinal, .. } => write!(f, "slot {ordinal}"),
             Fact::Identity(identity) => {
                 write!(f, "incarnation={} promised={}", identity.incarnation, identity.promised)?;

@@ -49,6 +49,8 @@ pub enum Fact {
     Newest { segment: u64 },
     /// A snapshot replaces everything up to its index.
     Snapshot(SnapshotSeal),
+    /// No later commit index record covers an earlier record.
+    Barrier,
 }
 
 /// A fact, and the bytes of the file that store it.
@@ -151,6 +153,7 @@ fn fact_of(header: &Header) -> Fact {
         Kind::Unknown => Fact::Unknown { view, index, digest, committed },
         Kind::Loss => Fact::Loss,
         Kind::Whole => Fact::Whole,
+        Kind::Barrier => Fact::Barrier,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Replays the log: folds the records, in the order they were written, into the state of each index.
 //!
-//! * A newer acceptance replaces an older one; views never decrease at one index. A committed batch overrides every
+//! * A newer acceptance replaces an older one, even one of a higher view. Such a record was unreadable for the writer of
+//!   the newer one, and was never acknowledged, because its promise was not durable. A committed batch overrides every
 //!   acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
@@ -13,6 +14,9 @@
 //!   records of the incarnation that wrote `Whole`. Nor does it cover older records that are corrupted after the
 //!   repair, although these look like repaired losses. Such corruption is detected when an index at or below the commit
 //!   index has no committed batch. In that case, no loss counts as repaired.
+//! * A *barrier* limits commit index records as a loss does. An incarnation writes one if the log may look different at
+//!   a later opening: after a loss, or after an acceptance that contradicts a committed batch. The writer of such an
+//!   acceptance could not read the commit, and the commit may become unreadable again.
 //! * The committed prefix is offered to [`Replay::spill`] as it grows. That is safe because no later record replaces a
 //!   committed batch. Of a spilled batch, only the location is kept.
 
@@ -30,7 +34,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
-use core::ops::Bound;
+use core::{iter, ops::Bound};
 
 /// Position of a record: segment, and ordinal within it.
 pub(super) type Position = (u64, u32);
@@ -58,6 +62,9 @@ pub(super) struct Fold<'r> {
     next_starts: Vec<(Position, u32)>,
     /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
+    last_barrier: Option<Position>,
+    /// Whether a loss or a contradicting acceptance follows the last barrier.
+    needs_barrier: bool,
 }
 
 struct IndexState {
@@ -86,6 +93,8 @@ impl<'r> Fold<'r> {
             incarnation_start: None,
             next_starts: Vec::new(),
             divergence: None,
+            last_barrier: None,
+            needs_barrier: false,
         }
     }
 
@@ -114,14 +123,16 @@ impl<'r> Fold<'r> {
         if item.index().is_some_and(|index| index > self.last_evicted()) {
             self.held_bytes += item.payload().map_or(0, |payload| payload.len());
         }
+        if let Some((index, digest, is_committed)) = item.batch_id() {
+            if self.committed_digest(index).is_some_and(|committed| committed != digest) {
+                self.divergence = self.divergence.or(is_committed.then_some(index));
+                self.needs_barrier = true;
+            }
+            if index <= self.last_evicted() {
+                return;
+            }
+        }
         match item {
-            StoredRecord::Record(Record::Accepted { index, .. }) if index <= self.last_evicted() => {}
-            StoredRecord::Record(Record::Committed { index, batch }) if index <= self.last_evicted() => {
-                self.compare_with_evicted(index, Some(batch.digest()));
-            }
-            StoredRecord::Unknown { index, unknown } if index <= self.last_evicted() => {
-                self.compare_with_evicted(index, unknown.committed.then_some(unknown.digest));
-            }
             StoredRecord::Record(Record::Accepted { view, index, batch }) => {
                 self.on_accepted(position, view, index, batch)
             }
@@ -131,6 +142,11 @@ impl<'r> Fold<'r> {
             StoredRecord::Loss => {
                 self.uncommitted.clear();
                 self.losses.push(position);
+                self.needs_barrier = true;
+            }
+            StoredRecord::Barrier => {
+                self.uncommitted.clear();
+                (self.last_barrier, self.needs_barrier) = (Some(position), false);
             }
             StoredRecord::Record(Record::Whole) => {
                 let incarnation_start = self.incarnation_start;
@@ -156,12 +172,11 @@ impl<'r> Fold<'r> {
         Some(())
     }
 
-    /// Checks a later record for an evicted index against the evicted batch. `committed_digest` is the record's digest,
-    /// if the record marks the index as committed.
-    fn compare_with_evicted(&mut self, index: Index, committed_digest: Option<Digest>) {
-        let evicted = index.0.checked_sub(self.base.next().0).map(|position| self.evicted[position as usize]);
-        if evicted.zip(committed_digest).is_some_and(|(evicted, digest)| evicted.location.digest() != digest) {
-            self.record_divergence(index);
+    /// The digest of the committed batch at `index`, if one is known and is not in the snapshot.
+    fn committed_digest(&self, index: Index) -> Option<Digest> {
+        match self.evicted.get(index.0.checked_sub(self.base.next().0)? as usize) {
+            Some(evicted) => Some(evicted.location.digest()),
+            None => self.entries.get(&index)?.committed_digest(),
         }
     }
 
@@ -171,29 +186,18 @@ impl<'r> Fold<'r> {
         if entry.committed {
             return;
         }
-        if let Some(unknown) = entry.unknown {
-            if unknown.digest == batch.digest() {
-                entry.unknown = None;
-                entry.accept(view.max(unknown.view), batch);
-                entry.committed = unknown.committed;
-            } else {
-                entry.accept(view, batch);
-                if !unknown.committed && view >= unknown.view {
-                    entry.unknown = None;
-                }
-            }
-        } else {
-            entry.accept(view, batch);
-        }
+        // A lost payload that is committed can only be replaced by the same batch.
+        let replaced = entry.unknown.take_if(|unknown| !unknown.committed || unknown.digest == batch.digest());
+        entry.committed = replaced.is_some_and(|unknown| unknown.committed);
+        entry.accept(view, batch);
         self.update_uncommitted(index);
     }
 
     fn on_committed(&mut self, position: Position, index: Index, batch: Batch) {
         let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
         entry.position = position;
-        match entry.committed_digest() {
-            Some(digest) if digest != batch.digest() => self.record_divergence(index),
-            _ => entry.commit(batch),
+        if entry.committed_digest().is_none_or(|digest| digest == batch.digest()) {
+            entry.commit(batch);
         }
         self.update_uncommitted(index);
     }
@@ -201,21 +205,15 @@ impl<'r> Fold<'r> {
     fn on_unknown(&mut self, position: Position, index: Index, unknown: Unknown) {
         let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
         entry.position = position;
-        match entry.committed_digest() {
-            Some(digest) if unknown.committed && digest != unknown.digest => self.record_divergence(index),
-            Some(_) => {}
-            None => match entry.find_batch(unknown.digest) {
+        if entry.committed_digest().is_none() {
+            match entry.find_batch(unknown.digest) {
                 Some(batch) if unknown.committed => entry.commit(batch),
                 Some(batch) => {
                     entry.unknown = None;
                     entry.accept(unknown.view, batch);
                 }
-                None => {
-                    if unknown.committed || entry.unknown.is_none_or(|old| old.view <= unknown.view) {
-                        entry.unknown = Some(unknown);
-                    }
-                }
-            },
+                None => entry.unknown = Some(unknown),
+            }
         }
         self.update_uncommitted(index);
     }
@@ -241,10 +239,6 @@ impl<'r> Fold<'r> {
         }
     }
 
-    fn record_divergence(&mut self, index: Index) {
-        self.divergence = self.divergence.or(Some(index));
-    }
-
     /// Whether the committed batch, or at least its digest, is known for every index above `base` up to the commit
     /// index.
     fn has_all_committed_batches(&self, base: Index) -> bool {
@@ -253,17 +247,24 @@ impl<'r> Fold<'r> {
         covered.filter(|(_, entry)| entry.committed_digest().is_some()).count() as u64 == commit_index.0 - base.0
     }
 
-    /// The recovered state, and the locations of its entries.
-    pub(super) fn finish(self, identity: super::Identity, snapshot: Option<SnapshotSeal>) -> (Recovered, Locations) {
+    /// The recovered state, the locations of its entries, and the records that the new incarnation must write before
+    /// its own. These are either none, or a barrier and its restatements.
+    pub(super) fn finish(
+        self,
+        identity: super::Identity,
+        snapshot: Option<SnapshotSeal>,
+    ) -> (Recovered, Locations, Vec<StoredRecord>) {
         let last_evicted = self.last_evicted();
-        let revived_losses = if self.has_all_committed_batches(last_evicted) { &[][..] } else { &self.repaired_losses };
-        let last_loss = self.losses.iter().chain(revived_losses).max().copied();
+        let has_gap = !self.has_all_committed_batches(last_evicted);
+        let last_loss = self.losses.iter().chain(self.repaired_losses.iter().filter(|_| has_gap)).max().copied();
+        // Records before a barrier can vanish without a trace, if a segment that cuts them off becomes readable again.
+        let last_doubt = last_loss.max(self.last_barrier.filter(|_| has_gap));
         let entries = self.entries.into_iter().map(|(index, entry)| RecoveredEntry {
             index,
+            certain: Some(entry.position) > if entry.committed_digest().is_some() { last_loss } else { last_doubt },
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,
-            certain: last_loss.is_none_or(|loss| entry.position > loss),
         });
         let recovered = Recovered {
             identity,
@@ -272,11 +273,25 @@ impl<'r> Fold<'r> {
             evicted: self.evicted,
             entries: entries.collect(),
             commit_index: self.commit_index.max(self.base),
-            loss: last_loss.is_some(),
+            loss: last_doubt.is_some(),
             divergence: self.divergence,
         };
-        (recovered, self.locations)
+        let restated = recovered.entries.iter().filter_map(restatement);
+        // An entry that was uncertain when the last barrier was written may be certain now.
+        let needs_barrier = self.needs_barrier || restated.clone().any(|(index, _)| !self.uncommitted.contains(&index));
+        let restatements = restated.map(|(index, unknown)| StoredRecord::Unknown { index, unknown });
+        let barrier =
+            if needs_barrier { iter::once(StoredRecord::Barrier).chain(restatements).collect() } else { Vec::new() };
+        (recovered, self.locations, barrier)
     }
+}
+
+/// What repeats an entry after a barrier, so that a commit index record can still commit it. The digest stands for the
+/// batch. An uncertain entry needs no restatement, because the replica records it again.
+fn restatement(entry: &RecoveredEntry) -> Option<(Index, Unknown)> {
+    let of_batch = |(view, batch): &(View, Batch)| Unknown { view: *view, digest: batch.digest(), committed: false };
+    let unknown = entry.unknown.or(entry.accepted.as_ref().map(of_batch))?;
+    (entry.certain && !entry.committed && !unknown.committed).then_some((entry.index, unknown))
 }
 
 impl IndexState {
@@ -295,7 +310,6 @@ impl IndexState {
 
     fn accept(&mut self, view: View, batch: Batch) {
         match &mut self.accepted {
-            Some((accepted_view, _)) if *accepted_view > view => self.earlier_batches.push(batch),
             Some((accepted_view, accepted_batch)) if *accepted_batch == batch => *accepted_view = view,
             accepted => {
                 let replaced = accepted.replace((view, batch));

@@ -70,6 +70,11 @@
 //! messages are final. If an incarnation died before the identity listed its fresh segment, it has sent no message, so
 //! the next incarnation may judge differently.
 //!
+//! *Damage that goes away.* A file may be unreadable at one opening and readable at the next. A commit index record does
+//! not name the batches that it commits, so it must never cover records that its writer saw differently. After a loss,
+//! the copies therefore end with a *barrier*, and with the digest of each batch that is still to be committed. Commit
+//! index records cover nothing before a barrier ([`fold`]).
+//!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
 //! - An old copy of the whole directory.
@@ -403,7 +408,7 @@ impl Journal {
             opened.promised = opened.promised.max(tail.promised);
         }
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
-        let (recovered, locations) = fold.finish(opened.clone(), snapshot);
+        let (recovered, locations, barrier) = fold.finish(opened.clone(), snapshot);
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         let views = views.chain(recovered.evicted.iter().map(|evicted| evicted.view));
@@ -423,9 +428,11 @@ impl Journal {
             ..Snapshots::default()
         };
         let mut copies = tail.items;
-        // The markers of repaired losses are not copied. A `Whole` record does not cover markers that are written after
-        // it, so the copies would count as new losses.
-        copies.retain(|item| recovered.loss || *item != StoredRecord::Loss);
+        // A `Whole` record does not cover markers that are written after it, so a repaired loss is copied as a barrier.
+        for marker in copies.iter_mut().filter(|item| !recovered.loss && **item == StoredRecord::Loss) {
+            *marker = StoredRecord::Barrier;
+        }
+        copies.extend(barrier);
         let journal = Journal {
             options,
             identity,

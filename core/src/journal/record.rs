@@ -70,6 +70,8 @@ pub(super) enum StoredRecord {
     },
     /// A lost record that cannot be identified.
     Loss,
+    /// No later commit index record covers an earlier record.
+    Barrier,
 }
 
 impl StoredRecord {
@@ -81,7 +83,8 @@ impl StoredRecord {
             }
             StoredRecord::Record(Record::CommitIndex { .. } | Record::Whole)
             | StoredRecord::Unknown { .. }
-            | StoredRecord::Loss => None,
+            | StoredRecord::Loss
+            | StoredRecord::Barrier => None,
         }
     }
 
@@ -92,7 +95,17 @@ impl StoredRecord {
                 Record::Accepted { index, .. } | Record::Committed { index, .. } | Record::CommitIndex { index },
             )
             | StoredRecord::Unknown { index, .. } => Some(*index),
-            StoredRecord::Record(Record::Whole) | StoredRecord::Loss => None,
+            StoredRecord::Record(Record::Whole) | StoredRecord::Loss | StoredRecord::Barrier => None,
+        }
+    }
+
+    /// The index and the digest of the record's batch, and whether the record says that the batch is committed.
+    pub(super) fn batch_id(&self) -> Option<(Index, Digest, bool)> {
+        match self {
+            StoredRecord::Record(Record::Accepted { index, batch, .. }) => Some((*index, batch.digest(), false)),
+            StoredRecord::Record(Record::Committed { index, batch }) => Some((*index, batch.digest(), true)),
+            StoredRecord::Unknown { index, unknown } => Some((*index, unknown.digest, unknown.committed)),
+            _ => None,
         }
     }
 
@@ -116,10 +129,12 @@ pub(super) enum Kind {
     Unknown = 4,
     Loss = 5,
     Whole = 6,
+    Barrier = 7,
 }
 
 impl Kind {
-    const ALL: [Kind; 6] = [Kind::Accepted, Kind::Committed, Kind::CommitIndex, Kind::Unknown, Kind::Loss, Kind::Whole];
+    const ALL: [Kind; 7] =
+        [Kind::Accepted, Kind::Committed, Kind::CommitIndex, Kind::Unknown, Kind::Loss, Kind::Whole, Kind::Barrier];
 
     fn has_payload(self) -> bool {
         matches!(self, Kind::Accepted | Kind::Committed)
@@ -176,6 +191,7 @@ impl Header {
                 Kind::Unknown
             }
             StoredRecord::Loss => Kind::Loss,
+            StoredRecord::Barrier => Kind::Barrier,
             StoredRecord::Record(Record::Whole) => Kind::Whole,
         };
         self
@@ -241,7 +257,7 @@ impl Header {
         match self.kind {
             Kind::Accepted | Kind::Committed | Kind::Unknown => (1..u64::MAX).contains(&self.index.0),
             Kind::CommitIndex => self.index.0 < u64::MAX,
-            Kind::Loss | Kind::Whole => true,
+            Kind::Loss | Kind::Whole | Kind::Barrier => true,
         }
     }
 
@@ -279,6 +295,7 @@ impl Header {
             Kind::Committed => unknown(true),
             Kind::CommitIndex => StoredRecord::Record(Record::CommitIndex { index: self.index }),
             Kind::Unknown => unknown(self.committed),
+            Kind::Barrier => StoredRecord::Barrier,
             Kind::Loss => StoredRecord::Loss,
             Kind::Whole => StoredRecord::Record(Record::Whole),
         }

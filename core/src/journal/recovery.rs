@@ -94,30 +94,26 @@ pub(super) fn read_log(
 ) -> Result<Tail, JournalError> {
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
+    // Each header is read once, because a second read might have another result.
+    let (segments, mut readable) = (segments(files, oldest, newest), BTreeMap::new());
+    for segment in &segments {
+        readable.extend(open_segment(disk, files, nonce, *segment)?.map(|opened| (*segment, opened)));
+    }
     let (mut record_count, mut previous_end) = (None, None);
-    for segment in segments(files, oldest, newest) {
-        let opened = open_segment(disk, files, nonce, segment)?;
-        let (mut end, mut is_followed) = (SegmentEnd::Open, false);
-        if segment < newest {
-            let next = open_segment(disk, files, nonce, segment + 1)?;
-            let after_next = if segment + 1 < newest { open_segment(disk, files, nonce, segment + 2)? } else { None };
-            end = end_of(disk, next.as_ref(), after_next.as_ref());
-            is_followed = next.is_some();
-        }
+    for segment in segments {
+        let following = |distance| readable.get(&segment.checked_add(distance)?);
+        let end = if segment < newest { end_of(disk, following(1), following(2)) } else { SegmentEnd::Open };
         (tail.cut, tail.previous_records, tail.items) = (0, record_count, Vec::new());
         tail.segments.push((segment, Index::ZERO));
-        record_count = match opened {
-            Some(opened) => Some(read_segment(disk, &opened, end, fold, &mut tail)),
-            // A missing segment without records is no loss, with two exceptions. If its successor is missing too, it
-            // represents the whole gap. If its predecessor's end is unknown, records behind a torn write may have
-            // reappeared there. The loss makes those records uncertain, so no later commit index record covers them.
-            None if end == SegmentEnd::Exactly(0) && is_followed && previous_end != Some(SegmentEnd::Sealed) => None,
-            None => {
-                fold.replay((segment, 0), StoredRecord::Loss);
-                tail.items.push(StoredRecord::Loss);
-                None
-            }
-        };
+        // A missing segment without records is no loss, with two exceptions. If its successor is missing too, it
+        // represents the whole gap. If its predecessor's end is lost with it, so are that segment's unsealed records.
+        let is_needed =
+            end != SegmentEnd::Exactly(0) || following(1).is_none() || previous_end == Some(SegmentEnd::Lost);
+        record_count = readable.get(&segment).map(|opened| read_segment(disk, opened, end, fold, &mut tail));
+        if record_count.is_none() && is_needed {
+            fold.replay((segment, 0), StoredRecord::Loss);
+            tail.items.push(StoredRecord::Loss);
+        }
         previous_end = Some(end);
     }
     tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
@@ -150,8 +146,11 @@ struct OpenSegment {
 enum SegmentEnd {
     /// The segment has exactly this many records. All of them were durable and sealed before the successor was used.
     Exactly(u32),
-    /// The number is unknown. All records were durable and sealed, except for those behind a torn one.
+    /// The number is unknown, but all records were durable and sealed.
     Sealed,
+    /// The successor is missing. Only the sealed records count: an earlier recovery has either copied the others into
+    /// the successor, or dropped them after a torn write, and dropped records must not reappear.
+    Lost,
     /// This is the newest segment, so its last round may be torn.
     Open,
 }
@@ -188,7 +187,7 @@ fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after_next: Optio
     let begin = |segment: &OpenSegment| segment.header.begin;
     let count = next.and_then(|next| begin(next).map(|begin| begin.cut).or_else(|| records_before(disk, next)));
     let count = count.or_else(|| after_next.and_then(begin)?.previous_records);
-    count.map_or(SegmentEnd::Sealed, SegmentEnd::Exactly)
+    count.map_or(if next.is_some() { SegmentEnd::Sealed } else { SegmentEnd::Lost }, SegmentEnd::Exactly)
 }
 
 /// The number of records in the predecessor of `segment`, as stated by the first record of `segment`, or else by its
@@ -257,7 +256,7 @@ impl<'a> SegmentReader<'a> {
             slots: Vec::new(),
             durable_records: match end {
                 SegmentEnd::Exactly(records) => records,
-                SegmentEnd::Sealed => 0,
+                SegmentEnd::Sealed | SegmentEnd::Lost => 0,
                 SegmentEnd::Open => header.begin.map_or(0, |begin| begin.copies),
             },
             located_end: header.data_offset(),
@@ -272,7 +271,7 @@ impl<'a> SegmentReader<'a> {
     fn counts(&self) -> (u32, u32) {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
-            SegmentEnd::Sealed | SegmentEnd::Open => self.header.records,
+            SegmentEnd::Sealed | SegmentEnd::Lost | SegmentEnd::Open => self.header.records,
         };
         // A truncated file has no records beyond its end. A single loss represents all the missing ones.
         (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
@@ -325,6 +324,9 @@ impl<'a> SegmentReader<'a> {
                 last_seal_start = last_seal_start.max(header.round_first);
                 self.record_evidence(&header);
             }
+        }
+        if self.end == SegmentEnd::Lost {
+            self.end = SegmentEnd::Exactly(self.durable_records);
         }
         last_seal_start
     }
@@ -412,7 +414,7 @@ impl<'a> SegmentReader<'a> {
         // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
         let durable_count = match self.end {
             SegmentEnd::Sealed => header.round_last.saturating_add(1),
-            SegmentEnd::Exactly(_) | SegmentEnd::Open => header.round_first,
+            SegmentEnd::Exactly(_) | SegmentEnd::Lost | SegmentEnd::Open => header.round_first,
         };
         self.durable_records = self.durable_records.max(durable_count);
         self.promised = self.promised.max(header.promised);

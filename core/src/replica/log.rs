@@ -331,7 +331,7 @@ impl Log {
             Some((_, stored_batch)) if entry.committed && stored_batch.digest() != batch.digest() => {
                 return Err(Diverged(index));
             }
-            // An uncertain record is written again. It may lie behind a torn write, and vanish at the next restart.
+            // An uncertain record is written again, because a commit index record covers nothing before a loss.
             Some((accepted, stored_batch))
                 if *accepted == view && stored_batch.digest() == batch.digest() && !repaired && entry.certain =>
             {

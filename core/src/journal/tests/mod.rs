@@ -10,6 +10,7 @@ mod corruption;
 mod rounds;
 mod reading;
 mod recovery_table;
+mod transient;
 
 use super::{Journal, JournalError, Record, Recovered, format, record::footprint};
 use crate::{

@@ -149,7 +149,7 @@ fn a_record_behind_a_torn_one_is_never_committed() {
         if lost_segments.len() == 1 {
             assert_eq!((accepted_view, first.committed, recovered.loss), (view(1), true, false), "{lost_segments:?}");
         } else {
-            assert_eq!((accepted_view, first.committed, first.certain), (view(2), false, false));
+            assert_eq!((accepted_view, first.committed, first.certain), (view(1), false, false));
         }
     }
 }

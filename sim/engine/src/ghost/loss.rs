@@ -7,8 +7,8 @@
 
 use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Index, NodeId, View, journal::Recovered};
-use std::collections::{BTreeMap, BTreeSet};
+use iosdb_core::{Index, NodeId};
+use std::collections::BTreeMap;
 
 /// The members that have lost data.
 #[derive(Debug, Default)]
@@ -18,35 +18,15 @@ pub(super) struct Losses {
     incomplete: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     stateless: BTreeMap<NodeId, Index>,
-    /// The acceptances that members have read from an incomplete log, among them those that were never durable.
-    read_after_loss: BTreeSet<(NodeId, View, Index, Digest)>,
 }
 
 impl Losses {
     pub(super) fn is_incomplete(&self, node: NodeId) -> bool {
         self.incomplete.contains_key(&node)
     }
-
-    /// Recovery drops the intact records after a torn one, but leaves them on the disk. They reappear if the next
-    /// segment is lost, because only that segment says where they begin. A promise may report them: their view has
-    /// proposed them, so they conflict with nothing that a lower view has chosen.
-    pub(super) fn may_have_reappeared(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
-        self.read_after_loss.contains(&(node, view, index, digest))
-    }
 }
 
 impl Ghost {
-    /// Records the acceptances that a member with an incomplete log has read, if their views have proposed them.
-    pub(super) fn on_incomplete_log_read(&mut self, node: NodeId, recovered: &Recovered) {
-        for entry in &recovered.entries {
-            if let Some((view, batch)) = &entry.accepted
-                && self.log.was_proposed_in(*view, entry.index, batch.digest())
-            {
-                self.losses.read_after_loss.insert((node, *view, entry.index, batch.digest()));
-            }
-        }
-    }
-
     /// Records the start of a member. `loss` is true if it reports that it has lost records and cannot tell which.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);

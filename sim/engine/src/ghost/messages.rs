@@ -229,7 +229,7 @@ impl Ghost {
             let Some((view, digest)) = entry.acceptance() else { continue };
             if entry.committed {
                 self.check_chosen(node, "promises", entry.index, digest)?;
-            } else if !self.losses.may_have_reappeared(node, view, entry.index, digest) {
+            } else {
                 self.check_acceptance_durable(node, "promises", view, entry.index, digest)?;
             }
         }

@@ -372,7 +372,12 @@ impl Ghost {
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
             // Slot records only duplicate the record bodies, and markers of lost records do not prove an acceptance.
-            Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
+            Fact::Unknown { .. }
+            | Fact::Loss
+            | Fact::Whole
+            | Fact::Barrier
+            | Fact::Slot { .. }
+            | Fact::Newest { .. } => Ok(()),
         };
         self.record_violation(now, result);
     }
@@ -383,9 +388,6 @@ impl Ghost {
             return;
         }
         self.refine(now, node, |mapping| mapping.on_restart(node, recovered));
-        if recovered.loss {
-            self.on_incomplete_log_read(node, recovered);
-        }
         self.checks.count(Oracle::Recovery);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
             index: Index(index),

@@ -1,0 +1,190 @@
+//! Randomized tests of damage that comes and goes, as with a loose cable or a file that an operator puts back.
+//!
+//! The meaning of a commit index record depends on the records before it. So it must commit the same batches at every
+//! later opening, whichever records were readable for its writer, and whichever are readable now.
+
+use super::{
+    super::{
+        record::{Header, SLOT_BYTES, Slot},
+        segment::slot_offset,
+    },
+    *,
+};
+use crate::journal::RecoveredEntry;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+const SEGMENT_RECORDS: u32 = 12;
+
+/// Damage that recovery promises to detect.
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Segment(u64),
+    /// The header of a sealed record.
+    Body(Header),
+    /// The header and the slot of a sealed record.
+    Record(Header),
+}
+
+/// A member's history of openings. Between two openings, the member uses its journal as the replica does.
+struct History {
+    random: ChaCha8Rng,
+    /// The undamaged disk.
+    disk: Disk,
+    damage: Vec<Damage>,
+    /// The batch of each index that the member has ever considered committed, from index 1 on.
+    chosen: Vec<Batch>,
+    /// The highest index ever appended.
+    last_index: u64,
+    batches_built: u64,
+}
+
+impl History {
+    /// Opens the damaged disk. Old segments are never written again, so the journal can write to the undamaged disk.
+    fn open(&self) -> Harness {
+        let mut damaged = self.disk.clone();
+        for damage in &self.damage {
+            let mut overwrite = |header: &Header, offset: u64| {
+                if damaged.files.contains_key(&FileId::Segment(header.segment)) {
+                    damaged.write(FileId::Segment(header.segment), offset, b"rot");
+                }
+            };
+            match damage {
+                Damage::Segment(segment) => drop(damaged.files.remove(&FileId::Segment(*segment))),
+                Damage::Body(header) => overwrite(header, header.offset),
+                Damage::Record(header) => {
+                    overwrite(header, header.offset);
+                    overwrite(header, slot_offset(header.ordinal));
+                }
+            }
+        }
+        Harness { disk: self.disk.clone(), ..Harness::open(damaged, &options(SEGMENT_RECORDS, 4096)) }
+    }
+
+    /// Heals some of the damage, and adds some to the newest segments.
+    fn move_damage(&mut self, newest: u64) {
+        self.damage.retain(|_| self.random.random_bool(0.4));
+        for _ in 0..self.random.random_range(0..3) {
+            let segment = newest.saturating_sub(self.random.random_range(0..3)).max(1);
+            let offset = slot_offset(self.random.random_range(0..SEGMENT_RECORDS / 2));
+            let slot = Slot::decode(&self.disk.read(FileId::Segment(segment), offset, SLOT_BYTES).unwrap());
+            self.damage.extend(match self.random.random_range(0..4) {
+                0 => Some(Damage::Segment(segment)),
+                1 => slot.header().map(Damage::Body),
+                _ => slot.header().map(Damage::Record),
+            });
+        }
+    }
+
+    fn new_batch(&mut self) -> Batch {
+        self.batches_built += 1;
+        batch(self.batches_built, 8)
+    }
+
+    /// Appends some records, and crashes.
+    fn run(&mut self, mut harness: Harness) {
+        harness.settle();
+        let mut log: BTreeMap<u64, RecoveredEntry> =
+            harness.recovered.entries.iter().map(|entry| (entry.index.0, entry.clone())).collect();
+        let mut repair_target = harness.recovered.loss.then_some(self.last_index);
+        for _ in 0..self.random.random_range(0..12) {
+            let first_open = (1..).find(|index| !log.get(index).is_some_and(|entry| entry.committed)).unwrap();
+            match self.random.random_range(0..8) {
+                0 | 1 => self.accept(&mut harness, &mut log, first_open),
+                2..5 => self.commit(&mut harness, &mut log, first_open),
+                5 => harness.journal.promise(view(harness.journal.identity().promised.round + 1)),
+                6 => harness.settle(),
+                _ => {
+                    harness.settle();
+                    harness.run_until_idle();
+                }
+            }
+            if repair_target.take_if(|target| first_open > *target).is_some() {
+                log.values_mut().for_each(|entry| entry.certain = true);
+                harness.append(commit_index(first_open - 1));
+                harness.append(Record::Whole);
+            }
+        }
+        self.crash(harness);
+    }
+
+    fn accept(&mut self, harness: &mut Harness, log: &mut BTreeMap<u64, RecoveredEntry>, first_open: u64) {
+        let index = Index(first_open + self.random.random_range(0..2));
+        let is_decided = |entry: &RecoveredEntry| entry.committed || entry.unknown.is_some_and(|lost| lost.committed);
+        if log.get(&index.0).is_some_and(is_decided) {
+            return;
+        }
+        let (view, batch) = (harness.journal.identity().promised, self.new_batch());
+        harness.append(Record::Accepted { view, index, batch: batch.clone() });
+        let accepted = Some((view, batch));
+        log.insert(index.0, RecoveredEntry { index, accepted, committed: false, unknown: None, certain: true });
+        self.last_index = self.last_index.max(index.0);
+    }
+
+    fn commit(&mut self, harness: &mut Harness, log: &mut BTreeMap<u64, RecoveredEntry>, index: u64) {
+        let entry = log.get(&index).filter(|entry| entry.certain && entry.unknown.is_none());
+        let recorded = entry.and_then(|entry| entry.accepted.clone()).map(|(_, batch)| batch);
+        if self.chosen.len() < index as usize {
+            let batch = recorded.clone().unwrap_or_else(|| self.new_batch());
+            self.chosen.push(batch);
+        }
+        let (batch, index) = (self.chosen[index as usize - 1].clone(), Index(index));
+        if recorded.as_ref() != Some(&batch) {
+            harness.append(Record::Committed { index, batch: batch.clone() });
+        }
+        harness.append(commit_index(index.0));
+        let accepted = Some((View::ZERO, batch));
+        log.insert(index.0, RecoveredEntry { index, accepted, committed: true, unknown: None, certain: true });
+        self.last_index = self.last_index.max(index.0);
+    }
+
+    /// Cuts the power during the last writes. A promise may be lost, and a group commit may be torn at any record.
+    fn crash(&mut self, mut harness: Harness) {
+        harness.flush();
+        for output in harness.pending {
+            let Output::Disk { action: DiskAction::Write { file: file @ FileId::Segment(_), writes }, .. } = output
+            else {
+                continue;
+            };
+            for (offset, bytes) in writes {
+                let torn_bytes = if self.random.random() { self.random.random_range(0..bytes.len()) } else { 0 };
+                harness.disk.write(file, offset + torn_bytes as u64, &bytes[torn_bytes..]);
+            }
+        }
+        self.disk = harness.disk;
+        self.move_damage(harness.journal.identity.stored.newest_segment);
+    }
+
+    /// Whether only chosen batches are committed, and none of them is missing unless a loss is reported.
+    fn is_correct(&self, recovered: &Recovered) -> bool {
+        let mut committed_count = 0;
+        for entry in &recovered.entries {
+            let intact = entry.accepted.as_ref().filter(|_| entry.committed).map(|(_, batch)| batch.digest());
+            let lost = entry.unknown.filter(|unknown| unknown.committed).map(|unknown| unknown.digest);
+            let Some(digest) = intact.or(lost) else { continue };
+            if self.chosen.get(entry.index.0 as usize - 1).map(Batch::digest) != Some(digest) {
+                return false;
+            }
+            committed_count += u64::from(entry.index <= recovered.commit_index);
+        }
+        recovered.divergence.is_none() && (recovered.loss || committed_count == recovered.commit_index.0)
+    }
+}
+
+#[test]
+fn only_chosen_batches_are_committed_when_damage_comes_and_goes() {
+    let fails = |seed: &u64| {
+        let (random, disk) = (ChaCha8Rng::seed_from_u64(*seed), Disk::formatted());
+        let mut history = History { random, disk, damage: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
+        let mut was_whole = false;
+        (0..8).any(|_| {
+            let harness = history.open();
+            let (is_undamaged, loss) = (history.damage.is_empty(), harness.recovered.loss);
+            let is_correct = history.is_correct(&harness.recovered) && !(was_whole && is_undamaged && loss);
+            was_whole = is_undamaged && !loss;
+            history.run(harness);
+            !is_correct
+        })
+    };
+    assert_eq!((0..10_000).filter(fails).collect::<Vec<_>>(), []);
+}
