@@ -129,6 +129,8 @@ counters! {
     RotSnapshot: Fault = "rot_snapshot",
     /// Whole log files that rotted.
     RotSegment: Fault = "rot_segment",
+    /// Disks whose unreadable bytes became readable again.
+    DisksMended: Fault = "disks_mended",
     /// Disks that lost everything.
     DisksWiped: Fault = "disks_wiped",
     /// Disks replaced by an empty one that joined the cluster.

@@ -8,8 +8,8 @@ use crate::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Partition, Pause, Power, Ppm, RestoreDisk, Rot, RotPart,
-            Sides, Skew, WipeDisk,
+            CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Mend, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
+            RotPart, Sides, Skew, WipeDisk,
         },
     },
     world::fault_budget::has_honest_intersection,
@@ -387,7 +387,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Sometimes corrupts a whole log file shortly before its node restarts.
+/// Sometimes corrupts a whole log file shortly before its node restarts. An unreadable file may come back.
 pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     if !draw.one_in(8) {
         return;
@@ -402,6 +402,13 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
         [(at, rot), (crash_at, Crash { node, power: Power(draw.coin()), restart_after: downtime }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
+    }
+    if damage == Damage::Unreadable && draw.coin() {
+        let at = Time(draw.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
+        for action in [Mend { node }.into(), Crash { node, power: Power(draw.coin()), restart_after: downtime }.into()]
+        {
+            scenario.plan.push(Line { condition: Condition::At(at), action });
+        }
     }
 }
 

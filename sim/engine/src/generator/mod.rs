@@ -567,6 +567,7 @@ pub(super) mod tests {
         "set duplicate any>any Accepted ",
         "rot n",
         "wipe n",
+        "mend n",
         "lie n",
         "copy n",
         "restore n",

@@ -296,7 +296,7 @@ impl Ghost {
             self.log.forget(node, &log);
             self.member(node).forget(member);
             if let Some(mapping) = &mut self.mapping {
-                mapping.on_rollback();
+                mapping.end();
             }
         }
     }
@@ -310,6 +310,13 @@ impl Ghost {
         *self.member(node) = new;
         if let Some(mapping) = &mut self.mapping {
             mapping.on_disk_replaced(node);
+        }
+    }
+
+    /// Records that lost records may reappear on a disk. The proved model has no such step.
+    pub fn on_disk_mended(&mut self) {
+        if let Some(mapping) = &mut self.mapping {
+            mapping.end();
         }
     }
 

@@ -63,6 +63,22 @@ impl World {
         true
     }
 
+    /// Makes all bytes of a node's disk readable, if the fault budget allows. Returns whether any were unreadable.
+    pub(super) fn mend(&mut self, id: NodeId) -> bool {
+        if !self.budget.may_mend(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
+            return false;
+        }
+        self.budget.mark_damaged(id);
+        self.ghost().on_disk_mended();
+        self.outcome.counters.count(Counter::DisksMended);
+        self.describe(id, || FaultText {
+            label: "mended",
+            trace: "disk is readable again".into(),
+            story: format!("The unreadable bytes of {id} are readable again."),
+        });
+        true
+    }
+
     /// Damages the given bytes. Returns whether that changed anything.
     fn corrupt(&mut self, id: NodeId, part: RotPart, file: FileId, extent: (u64, u64), damage: Damage) -> bool {
         let (choose, (offset, length)) = (self.choose, extent);

@@ -274,6 +274,11 @@ impl SimDisk {
         is_new
     }
 
+    /// Makes all bytes readable again. Returns whether anything changed.
+    pub fn make_readable(&mut self) -> bool {
+        self.files.iter_mut().map(|file| file.unreadable.drain(..).count()).sum::<usize>() > 0
+    }
+
     /// Whether an operation needs free space. Creating or growing a file always does. Reusing or removing a file does
     /// only if `entries_need_space` is set.
     pub fn needs_space(&self, op: OpId, entries_need_space: bool) -> bool {

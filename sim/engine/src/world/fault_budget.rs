@@ -321,9 +321,15 @@ impl FaultBudget {
     }
 
     /// Records damage to the disk of a node.
-    fn mark_damaged(&mut self, id: NodeId) {
+    pub(super) fn mark_damaged(&mut self, id: NodeId) {
         self.damaged.insert(id);
         self.damage_undetected.insert(id);
+    }
+
+    /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to come back.
+    pub(super) fn may_mend(&self, id: NodeId) -> bool {
+        let disk = &self.disks[usize::from(id.0)];
+        disk.before_lie.is_none() && !disk.is_rejected && self.keeps_clean_quorum_without(id)
     }
 
     /// Whether rule 4 allows this disk to be wiped.

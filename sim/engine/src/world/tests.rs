@@ -263,6 +263,14 @@ fn a_completely_damaged_log_file_is_repaired_from_peers() {
 }
 
 #[test]
+fn a_log_file_that_is_readable_again_needs_no_second_repair() {
+    use Counter::{DisksMended, IncompleteLogsFound};
+    let lines = "at 1200ms rot n1 segment unreadable\nat 1210ms crash n1 process for=50ms\n\
+                 at 1900ms mend n1\nat 1900ms crash n1 process for=50ms";
+    check(lines, &[(DisksMended, 1), (IncompleteLogsFound, 1)]);
+}
+
+#[test]
 fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
     let (core, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");

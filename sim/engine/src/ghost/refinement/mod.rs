@@ -101,7 +101,7 @@ impl Mapping {
     pub fn begin_event(&mut self, event: u64) -> bool {
         self.event = event;
         if self.has_ended {
-            self.count_outside("events_after_rollback");
+            self.count_outside("unchecked_events");
         }
         !self.has_ended
     }
@@ -118,10 +118,10 @@ impl Mapping {
         self.replaced.insert(node);
     }
 
-    /// Ends the check of this run: a disk has returned to an earlier state, and no member can detect that.
-    pub fn on_rollback(&mut self) {
+    /// Ends the check of this run: a disk has returned to an earlier state, or has regained lost records.
+    pub fn end(&mut self) {
         self.has_ended = true;
-        self.outside.insert("runs_with_rollback", 1);
+        self.outside.insert("runs_ended_early", 1);
     }
 
     /// A member runs on an old copy of its disk. The ghost does not forward that member's events, so the model sees a

@@ -125,5 +125,5 @@ fn an_unnoticed_rollback_ends_the_check_and_is_counted() {
     test.ghost.resolve_rollback(N1, true);
     test.starts_empty(N1, FIRST, false);
     test.assert_ok();
-    assert_eq!(test.ghost.model_steps().outside, [("events_after_rollback", 1), ("runs_with_rollback", 1)].into());
+    assert_eq!(test.ghost.model_steps().outside, [("unchecked_events", 1), ("runs_ended_early", 1)].into());
 }

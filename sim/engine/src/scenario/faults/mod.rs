@@ -116,6 +116,9 @@ faults! {
     /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
     /// index, a keyed random choice selects the record.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
+    /// All unreadable bytes of a node become readable again. The next start may then find records in place of others
+    /// that earlier starts relied on, so the fault budget treats this like damage.
+    "mend" Mend { node: Target }
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
     /// be a stable member. Without `disk beyond=on` this fault has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }

@@ -4,7 +4,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, RestoreDisk, Rot, SlowDown, WipeDisk},
+    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, Mend, RestoreDisk, Rot, SlowDown, WipeDisk},
     world::{
         World,
         event_queue::Class,
@@ -125,6 +125,12 @@ impl Fault for WipeDisk {
 impl Fault for Rot {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.damage)
+    }
+}
+
+impl Fault for Mend {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        world.mend(occurrence.node())
     }
 }
 

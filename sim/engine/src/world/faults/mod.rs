@@ -81,6 +81,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::FailDisk(fault) => fault,
         Action::FillDisk(fault) => fault,
         Action::Rot(fault) => fault,
+        Action::Mend(fault) => fault,
         Action::WipeDisk(fault) => fault,
         Action::Lie(fault) => fault,
         Action::CopyDisk(fault) => fault,
