@@ -61,7 +61,7 @@ limits! {
     /// peers retry their requests.
     WithheldEffects withheld_effects = 1 << 16;
     /// Unsynced bytes in the journal. Beyond this limit, the replica stops appending records that it can fetch again
-    /// later.
+    /// later. It still accepts one window of proposals that may need its vote.
     DiskBacklogBytes disk_backlog_bytes = 64 << 20;
     /// Log entries that are removed in one step.
     CompactEntries compact_entries = 4096;

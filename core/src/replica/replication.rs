@@ -348,7 +348,7 @@ impl Replica {
         let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
         let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
         let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
-        if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn) {
+        if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn, view, index, commit_index) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }
@@ -357,10 +357,18 @@ impl Replica {
         true
     }
 
-    /// Whether the disk is so far behind that no more batches may be accepted.
+    /// Whether the disk is so far behind that the proposal at `index` may not be accepted.
+    ///
+    /// A backlog of bytes counts only if the cluster has moved on without this disk. Otherwise the leader may be
+    /// waiting for this vote, and would repeat a dropped proposal only after a timeout, while the disk is idle. The
+    /// backlog stays bounded, because one leader has at most a window of uncommitted proposals.
     #[inline]
-    fn is_disk_behind(&self, turn: &mut Turn) -> bool {
-        self.is_withheld_queue_full(turn) || self.is_backlogged(turn)
+    fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
+        let is_left_behind = || {
+            let committed = commit_index.max(self.log.commit_index()).max(index.minus(self.configuration.window()));
+            self.withheld.holds_outdated_acceptance(view, committed)
+        };
+        self.is_withheld_queue_full(turn) || self.is_backlogged(turn) && is_left_behind()
     }
 
     #[inline]

@@ -114,6 +114,14 @@ impl WithheldEffects {
         self.queue.iter().any(|(_, effect)| matches!(effect, Effect::Accepted { index: at, .. } if *at <= index))
     }
 
+    /// Whether an acceptance waits for the disk although it is of a view before `current`, or at or below `committed`.
+    pub fn holds_outdated_acceptance(&self, current: View, committed: Index) -> bool {
+        self.queue.iter().any(|(_, effect)| match effect {
+            Effect::Accepted { view, index, .. } => *view < current || *index <= committed,
+            _ => false,
+        })
+    }
+
     pub fn len(&self) -> usize {
         self.queue.len()
     }
