@@ -170,6 +170,14 @@ impl SendWindow {
         self.in_flight += bytes;
     }
 
+    /// Records that the last flight is `bytes` smaller than was reported.
+    pub fn shrink_last_flight(&mut self, bytes: u64) {
+        if let Some(flight) = self.flights.back_mut() {
+            flight.bytes -= bytes;
+            self.in_flight -= bytes;
+        }
+    }
+
     /// Acknowledges all flights up to `number`.
     #[inline]
     pub fn acknowledge(&mut self, now: Time, number: u64) {

@@ -537,6 +537,12 @@ impl Backlog {
         bytes as u64
     }
 
+    /// Records that `bytes` of the ordinary commands that were taken last are not sent. If the send window counted
+    /// them, it would overestimate the rate.
+    pub(super) fn shrink_last_send(&mut self, bytes: u64) {
+        self.window.shrink_last_flight(bytes);
+    }
+
     /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {

@@ -11,6 +11,9 @@
 //! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
 //! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
 //!
+//! The retry of a large write that this replica has executed is forwarded without its payload. That is safe because the
+//! retry can only be chosen at an index above the one that executed the write, where the session does not execute it.
+//!
 //! # Why clients get correct outcomes
 //! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
 //! leader refuses for overload is *not done*: no other copy of the message can queue it.
@@ -25,6 +28,7 @@ use super::{
     Replica, Role,
     admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse, shed},
     changes::SentChange,
+    request_queue::{HasExecuted, omit_executed_payload},
     transfer::respond,
     turn::Turn,
 };
@@ -251,7 +255,7 @@ impl Replica {
     }
 
     /// Sends the commands that have arrived, as far as the send window permits.
-    pub(super) fn forward_queued(&mut self, turn: &mut Turn) {
+    pub(super) fn forward_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted) {
         if self.forwards.is_idle() {
             return;
         }
@@ -264,16 +268,18 @@ impl Replica {
         };
         self.forwards.backlog.expire_front(turn);
         while self.forwards.wants_to_send(turn.now) {
-            self.send_forward(turn, leader);
+            self.send_forward(turn, leader, has_executed);
         }
     }
 
-    fn send_forward(&mut self, turn: &mut Turn, leader: NodeId) {
+    fn send_forward(&mut self, turn: &mut Turn, leader: NodeId, has_executed: HasExecuted) {
         let Self { forwards: Forwards { backlog, counter, .. }, options, .. } = self;
         *counter += 1;
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
-        let take = |Queued { request, .. }| {
+        let mut omitted_bytes = 0;
+        let take = |Queued { mut request, .. }| {
+            omitted_bytes += omit_executed_payload(&mut request.command, has_executed);
             batch.push_with_caller(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
             timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
@@ -283,6 +289,7 @@ impl Replica {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
             backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
+            backlog.shrink_last_send(omitted_bytes);
         }
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });

@@ -409,7 +409,7 @@ impl Replica {
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
     ) {
-        self.forward_queued(turn);
+        self.forward_queued(turn, has_executed);
         self.request_read_index(turn);
         self.propose_ready(turn, next_expiry, has_executed, execution_time);
         self.confirm_reads(turn);

@@ -211,12 +211,7 @@ impl RequestQueue {
             {
                 origin = Some(follower);
             }
-            if let Command::Request { session, sequence, payload, .. } = &mut command
-                && payload.len() >= LARGE_PAYLOAD_BYTES
-                && (inputs.has_executed)(*session, *sequence)
-            {
-                payload.clear();
-            }
+            omit_executed_payload(&mut command, inputs.has_executed);
             builder.push_with_caller(caller.borrowed(), &command);
             waiters.push_back(waiter);
         };
@@ -355,6 +350,18 @@ impl RequestQueue {
         let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
         (!waits_for_sync).then(|| permitted_at.max(since + delay))
     }
+}
+
+/// Removes the payload of a large write that has been executed here. Returns the number of bytes removed.
+#[inline]
+pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExecuted) -> u64 {
+    if let Command::Request { session, sequence, payload, .. } = command
+        && payload.len() >= LARGE_PAYLOAD_BYTES
+        && has_executed(*session, *sequence)
+    {
+        return core::mem::take(payload).len() as u64;
+    }
+    0
 }
 
 /// Whether the follower that forwarded a command must learn the command's index before it gets the `Accept`.
