@@ -34,7 +34,7 @@ use std::{
 const IDENTITIES: &str = r#"{"identities": [
     {"name": "ios", "credentials": [{"accessKey": "id", "secretKey": "secret"}], "actions": ["Admin"]}]}"#;
 
-/// A server with the bucket `bucket`. It speaks HTTP at port 8333, and HTTPS at 8443.
+/// An S3 server with one bucket, named `bucket`. It speaks HTTP at port 8333, and HTTPS at 8443.
 struct S3 {
     _server: Process,
     root: tempfile::TempDir,
@@ -99,7 +99,7 @@ impl S3 {
 }
 
 #[test]
-fn a_large_backup_goes_to_s3_over_tls_and_age_reads_it() {
+fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
     let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
     let (folder, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
@@ -110,7 +110,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_age_reads_it() {
     for _ in 0..2 {
         archive.expect(&cluster, &format!("backup replaced.backup --recipient {}", s3.recipient), 0, "");
     }
-    // The upload has two parts.
+    // With 6 MiB of data, the backup is a multipart upload of two parts.
     (0..6).for_each(|key| _ = store.put(key.to_string(), noise(key, 1 << 20)).unwrap());
     let printed = archive.expect(&cluster, &format!("backup TARGET --keep 1 --recipient {}", s3.recipient), 0, "");
     assert!(!archive.expect(&cluster, "backup inspect TARGET", 0, "7 keys").contains("ios-2001"));
@@ -133,7 +133,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_age_reads_it() {
     archive.expect(&cluster, "backup inspect TARGET", 1, "invalid peer certificate");
 }
 
-// ---- The disaster.
+// ---- Disaster recovery: the whole cluster is destroyed, and is restored from its archive.
 
 fn client(cluster: &Cluster) -> Store {
     Store::new(cluster.client_addresses(), 3 * TIMEOUT).unwrap()
@@ -146,7 +146,7 @@ fn entries(cluster: &Cluster) -> Vec<Entry> {
     entries
 }
 
-/// The network between the follower (`ios backup --follow`) and S3.
+/// The network between S3 and the follower. Here, the follower is the process `ios backup --follow`, not a member.
 #[derive(Default)]
 struct Link {
     is_cut: bool,
@@ -154,6 +154,7 @@ struct Link {
     refused: u32,
 }
 
+/// Starts a TCP proxy in front of S3. Returns the proxy's URL, and the link by which a test cuts its connections.
 fn relay(s3: &S3) -> (String, Arc<Mutex<Link>>) {
     let (host, listener) = (s3.host, TcpListener::bind((s3.host, 0)).unwrap());
     let (endpoint, shared) = (format!("http://{}", listener.local_addr().unwrap()), Arc::<Mutex<Link>>::default());
@@ -198,6 +199,7 @@ impl Load {
         shared
     }
 
+    /// Makes one write. Returns whether it succeeded.
     fn write(&self, store: &Store) -> bool {
         let (_writing, number) = (self.pause.read().unwrap(), self.writes.fetch_add(1, Relaxed));
         let (key, value) = (format!("key/{}", number % 211), number.to_string());
@@ -229,7 +231,7 @@ fn play_disaster(options: &str) -> Span {
     let follower = archive.follow(&cluster, &options);
     let mut moments = load.moments(&cluster).to_vec();
 
-    // The follower is killed, and so is the leader.
+    // `ios backup --follow` is killed and restarted. Then the cluster's leader is killed and restarted.
     drop(follower);
     moments.extend(load.moments(&cluster));
     let (follower, leader) = (archive.follow(&cluster, &options), cluster.leader());
@@ -246,10 +248,10 @@ fn play_disaster(options: &str) -> Span {
     archive.catch_up(&cluster);
     archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
 
-    // The follower hangs while the history is compacted.
+    // The follower hangs while the history is compacted, which leaves a gap in the archive.
     kill_process(Pid::from_child(&follower.0), Signal::STOP).unwrap();
     cluster.ios(&["cluster", "set", "history_bytes=1"]);
-    let [.., (lost, _)] = load.moments(&cluster);
+    let [.., (time_in_gap, _)] = load.moments(&cluster);
     cluster.ios(&["cluster", "set", "history_bytes=1000000000"]);
     kill_process(Pid::from_child(&follower.0), Signal::CONT).unwrap();
     archive.catch_up(&cluster);
@@ -263,7 +265,7 @@ fn play_disaster(options: &str) -> Span {
 
     let machine = blank(1);
     assert_eq!((moments.len(), archive.inspect(&machine)["gaps"].as_array().unwrap().len()), (20, 1));
-    archive.expect(&machine, &format!("restore TARGET --id 0 --at {lost}"), 4, "it has a gap");
+    archive.expect(&machine, &format!("restore TARGET --id 0 --at {time_in_gap}"), 4, "it has a gap");
     for moments in moments.chunks(10) {
         let clusters: Vec<_> = moments.iter().map(|(time, _)| archive.restore(1, &format!("--at {time}"))).collect();
         moments.iter().zip(&clusters).for_each(|((time, state), new)| assert_eq!(entries(new), *state, "{time}"));
@@ -274,7 +276,8 @@ fn play_disaster(options: &str) -> Span {
     end.since(last_change["time"].as_str().unwrap().parse().unwrap())
 }
 
-/// Uses a wrong key, and then damages and deletes the segment with the last change before `time`.
+/// Checks the errors of a restore in three cases: the decryption key is wrong, a segment is damaged, and that segment
+/// is missing. The segment is the file of the archive that holds the last change before `time`.
 fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
     let restore = format!("restore TARGET --id 0 --data new --at {time}");
     archive.expect(machine, &format!("{restore} --identity {}", s3.file("other.key")), 2, "encrypted for another key");
@@ -298,7 +301,7 @@ fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
 }
 
 #[test]
-fn twenty_moments_are_restored_from_s3_after_a_disaster() {
+fn twenty_points_in_time_are_restored_from_s3_after_a_disaster() {
     play_disaster("--flush-every 500ms");
 }
 

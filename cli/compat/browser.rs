@@ -1,8 +1,8 @@
 //! Tests the HTML page of `sim diagram` in a real browser: the page draws all of its data, and its event handlers are
 //! fast.
 //!
-//! Opened with `#selftest`, the page shows all events, counts the elements it draws, zooms, filters and searches, and
-//! writes the results into its own DOM. The browser then prints that DOM.
+//! If the URL ends in `#selftest`, the page tests itself. It shows all events and counts the drawn elements. Then it
+//! times zooming, filtering and searching, and writes the results into its own DOM. The browser then prints that DOM.
 //!
 //! This file is a test of the package `sim`, because only that package links the simulator.
 
@@ -47,9 +47,10 @@ liveness within=1ms
 
 #[derive(serde::Deserialize)]
 struct SelfTestResult {
-    /// The elements drawn with idle time shortened.
-    even: Counts,
-    /// The elements drawn on a linear time axis.
+    /// The numbers of elements drawn on a time axis that shortens idle periods.
+    #[serde(rename = "even")]
+    idle_shortened: Counts,
+    /// The numbers of elements drawn on a linear time axis.
     linear: Counts,
     /// The median duration of each event handler in milliseconds.
     measured: std::collections::BTreeMap<String, f64>,
@@ -68,7 +69,7 @@ fn browser_draws_all_events() {
         let result = run_self_test(&html(&diagram));
         assert!(diagram.size() >= min_events, "{} events", diagram.size());
         assert_eq!(result.events, diagram.size());
-        assert_eq!(result.even, diagram.counts(), "with idle time shortened");
+        assert_eq!(result.idle_shortened, diagram.counts(), "with idle time shortened");
         assert_eq!(result.linear, diagram.counts(), "on a linear time axis");
     }
 }

@@ -46,7 +46,7 @@ fn the_program_in_javascript_runs() {
 
 /// The directory in which Debian installs Go libraries.
 const GO_PATH: &str = "/usr/share/gocode";
-/// The import path of the Go client on the page, and the import path of the older client that Debian ships.
+/// Two import paths of etcd's Go client: the path that [`PAGE`] uses, and the path of the older version in Debian.
 const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];
 
 fn go(arguments: &[&str]) -> Command {

@@ -67,7 +67,7 @@ impl Etcd {
 }
 
 #[test]
-fn etcd_is_imported_even_if_it_restarts() {
+fn an_import_continues_after_etcd_restarts() {
     let (target, address) = (cluster(), unique_loopback_address());
     let etcd = Etcd::start(address, target.root.path());
     let lease = etcd.etcdctl(&["lease", "grant", "60"]);
@@ -106,8 +106,8 @@ fn an_etcd_with_tls_is_imported() {
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
 
-/// Runs both `make-mirror` commands of the documentation page. The first copies the keys with a prefix from etcd to
-/// Ios, and the second copies from Ios to etcd.
+/// Runs both `make-mirror` commands of `docs/moving-from-etcd.md`. The first command copies the keys that have a given
+/// prefix from etcd to Ios. The second command copies from Ios to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();
@@ -185,6 +185,7 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
         assert_success(&output);
         String::from_utf8(output.stdout).unwrap()
     };
+    // Fails early, with a hint, if `etcdutl` is not installed.
     tool("etcdutl");
     let exported = run(export);
     let revision_bump = exported.split_whitespace().rev().nth(1).unwrap();

@@ -16,7 +16,8 @@ fn python(arguments: &[&str]) -> Command {
     command
 }
 
-/// The prefix of the Python installation that has the clients and their tests. Panics if they are missing.
+/// Returns the root directory (`sys.prefix`) of the Python installation that has the clients and their tests. Panics if
+/// the clients or their tests are missing.
 pub fn require_installation() -> String {
     let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
     require(&mut python(&["-c", program])).trim().to_owned()
@@ -39,8 +40,8 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     require_installation();
-    // A test in `cli/tests/program/startup.rs` also derives its port from the process id. That port is one lower, so
-    // the two do not collide.
+    // A test in `cli/tests/program/startup.rs` also derives its port from the process id. Its port is one lower than
+    // the port here, so the two tests do not collide.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];

@@ -98,9 +98,9 @@ fn etcdctl_commands_work() {
     CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     assert_eq!(ask(&cluster, "alarm list", ""), "");
 
-    // `snapshot save` takes only one endpoint.
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
+    // `snapshot save` takes only one endpoint.
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
     assert!(output_of(save, "").contains("saved"));
     assert!(has_no_secret(&snapshot));
@@ -239,7 +239,8 @@ fn clients_with_a_certificate_use_tls() {
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
-    // The survivor is the leader on purpose: until a timeout, a leader does not know that the quorum is lost.
+    // The test lets the leader survive on purpose, because a leader notices the loss of its quorum only after a
+    // timeout.
     let survivor = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);

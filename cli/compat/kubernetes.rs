@@ -1,5 +1,5 @@
 //! Runs the API server and the controller manager of Kubernetes, with a three-member Ios cluster as their store. There
-//! is no kubelet, so pods stay pending. `docs/kubernetes.md` has the flags.
+//! is no kubelet, so pods stay pending. `docs/kubernetes.md` lists the flags for running Kubernetes on Ios.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, eventually, eventually_within, unique_loopback_address},
@@ -80,7 +80,8 @@ impl Kubernetes {
         let options = [
             &format!("--etcd-servers={}", self.etcd_servers),
             &format!("--bind-address={}", self.host),
-            // This flag rejects loopback addresses. The dummy address is unused, because the reconciler is off.
+            // The advertised address must not be a loopback address. This placeholder is never used, because the
+            // endpoint reconciler is off.
             "--advertise-address=192.0.2.1",
             "--endpoint-reconciler-type=none",
             "--service-cluster-ip-range=10.0.0.0/24",
@@ -204,7 +205,7 @@ fn revision_of(object: &Value) -> u64 {
     revision.parse().unwrap()
 }
 
-/// Creates a Deployment and scales it. An update that is based on its first version must then fail.
+/// Creates a Deployment and scales it. An update based on the Deployment's first version must then fail.
 fn deploy_and_scale(kubernetes: &Kubernetes) {
     let pod =
         json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web"}]}});
@@ -250,7 +251,9 @@ fn a_control_plane_survives_the_loss_of_the_leader_and_a_restart() {
     assert!(acknowledged.iter().all(|object| stored.contains(&revision_of(object))), "a write is lost: {stored:?}");
     eventually("the watch has an event for each object", || kubernetes.watched().len() >= stored.len());
     assert_eq!(kubernetes.watched().iter().map(|event| revision_of(&event["object"])).collect::<Vec<_>>(), stored);
-    eventually("the event ends with its lease", || kubernetes.request("GET", &format!("{EVENTS}/brief"), "").0 == 404);
+    eventually("the Kubernetes Event expires with its lease", || {
+        kubernetes.request("GET", &format!("{EVENTS}/brief"), "").0 == 404
+    });
 
     drop(controller_manager);
     let everything = || [CONFIG_MAPS, DEPLOYMENTS, REPLICA_SETS, PODS].map(|path| kubernetes.list(path));
@@ -274,8 +277,8 @@ fn reset_peak_memory(cluster: &Cluster, id: u8) -> u64 {
     peak_memory(cluster, id)
 }
 
-/// At startup, an API server reads all Secrets with one range request. This test is too slow for the default run of
-/// `.ci/run`.
+/// At startup, an API server reads all Secrets with one range request. This test is slow, so it has the prefix
+/// `timed_`, which `.ci/run` skips by default.
 #[test]
 fn timed_an_api_server_restarts_with_large_secrets_in_little_memory() {
     const COUNT: usize = 300;
@@ -294,7 +297,7 @@ fn timed_an_api_server_restarts_with_large_secrets_in_little_memory() {
 
     let before = [0, 1, 2].map(|id| (id, reset_peak_memory(&cluster, id)));
     let _api_server = kubernetes.start_api_server(&[]);
-    // Parsing all values is too slow in a debug build, so check only their total size and their names.
+    // Parsing all Secrets is too slow in a debug build, so check only their total size and their names.
     let list = |media_type: &str| {
         let output = kubernetes.curl(SECRETS).args(["--fail", "--header", &format!("Accept: {media_type}")]).output();
         output.inspect(assert_success).unwrap().stdout

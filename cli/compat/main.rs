@@ -1,4 +1,4 @@
-//! The tests that need other programs, or root. A test whose tool is missing fails.
+//! The tests that need other programs or root privileges. A test fails if a program that it needs is missing.
 //!
 //! ```text
 //! cli/compat/install

@@ -72,7 +72,7 @@ impl SmallDisk {
 
 #[test]
 fn following_the_doctors_advice_fixes_a_full_disk() {
-    // The folder and the disk are declared first, so that they are dropped after the member that uses them.
+    // The folder and the disk are declared first, so that they outlive the member that uses them.
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
     let mut advised = AdvisedCluster::new();
@@ -132,7 +132,8 @@ fn start_with_data_in(cluster: &mut Cluster, parent: &Path) {
     cluster.ios(&["put", "a", "1"]);
 }
 
-/// A cluster of one stopped member, and the directory into which its data directory was moved.
+/// Prepares a cluster of one stopped member, and moves the member's data directory into a new parent directory. Returns
+/// the cluster and that parent.
 fn cluster_with_moved_data() -> (Cluster, PathBuf) {
     let cluster = Cluster::prepare(1, "");
     let parent = cluster.root.path().join("above");

@@ -1,4 +1,4 @@
-//! Emulates machines with network namespaces, and captures all traffic between them. Requires root.
+//! Uses network namespaces to emulate machines, and captures all traffic between the machines. Requires root.
 
 use crate::{
     fixture::{Process, assert_success, clean, eventually},
@@ -66,7 +66,7 @@ impl Network {
         network
     }
 
-    /// A command that runs `program` on the machine with this index.
+    /// A command that runs `program` on the machine `id`, counted from 0.
     pub fn command(&self, id: usize, program: &str) -> Command {
         let mut command = tool("nsenter");
         clean(&mut command);

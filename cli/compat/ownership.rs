@@ -26,6 +26,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
         clean(&mut command);
         code_and_text(command.args(line.split(' ')).args(["--config", "ios.toml"]).current_dir(cluster.root.path()))
     };
+    // `serve` refuses to run as root, and prints a command that starts the member as the owner of the directory.
     let start = |id: u8| {
         let (code, text) = as_root(&format!("serve --id {id} --data {}", cluster.data(id).display()));
         assert!(code == 2 && text.contains("belongs to user 61234") && text.contains("systemctl restart"), "{text}");
@@ -41,7 +42,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     assert!(code == 2 && text.contains("does not belong to a member") && !text.contains("chown"), "{text}");
     assert_eq!(as_root("backup a.backup").0, 0);
 
-    // The command that the doctor prints works when root runs it.
+    // Kill a member. The restart command that `ios doctor` prints must work when root runs it.
     let report = iosdb_client::driver::ask_report(cluster.client_address(1), iosdb_core::Span::secs(15)).unwrap();
     let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
@@ -49,7 +50,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     eventually("the doctor prints a restart command", || {
         let (_, text) = as_root("doctor --timeout 300ms");
         restarted =
-            commands(&text).into_iter().find(|it| it.starts_with("setpriv") && it.contains("--id 1")).map(shell);
+            commands(&text).into_iter().find(|line| line.starts_with("setpriv") && line.contains("--id 1")).map(shell);
         restarted.is_some()
     });
     cluster.ios(&["health", "--wait"]);

@@ -19,7 +19,7 @@ use std::{
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/alerts.yml");
 
-/// A running Prometheus that scrapes once per second. Dropping it kills it.
+/// A running Prometheus that scrapes once per second. The process is killed when this value is dropped.
 pub struct Prometheus {
     address: SocketAddr,
     _process: Process,
@@ -49,7 +49,8 @@ fn constant_series(instance: u8, page: &str) -> Vec<(String, String)> {
     samples.map(|line| line.rsplit_once(' ').unwrap()).map(|(name, value)| series(instance, name, value)).collect()
 }
 
-/// A time series of the member `instance` for `promtool`. `values` is a constant, or uses the notation `a+bxN`.
+/// A time series of the member `instance` for `promtool`. `values` is a constant, or uses promtool's notation
+/// `a+bxN`: start at `a`, then add `b`, `N` times.
 fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
     let values = if values.contains('x') { values.to_owned() } else { format!("{values}+0x70") };
@@ -136,7 +137,7 @@ fn etcd_compatible_series_exist_in_etcd() {
     // Use HTTP/1.0 to avoid chunked encoding, which could split a line.
     let [ours, theirs] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
         .map(|address| exchange(address, b"GET /metrics HTTP/1.0\r\n\r\n"));
-    // Skip what is not comparable: the buckets differ, and etcd's call durations are opt-in.
+    // Skip what is not comparable: histogram buckets differ, and by default etcd does not export call durations.
     let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
     let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
     let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();

@@ -10,7 +10,7 @@ const PAGE: &str = include_str!("../../docs/prototype.md");
 /// The shell prints this line after the output of each command.
 const SEPARATOR: &str = "-- next --";
 
-/// The fenced blocks of one language.
+/// The contents of the page's fenced code blocks that are tagged with `language`.
 fn blocks(language: &str) -> Vec<&'static str> {
     let opening_fence = format!("```{language}\n");
     PAGE.split(&opening_fence).skip(1).map(|rest| rest.split("```").next().expect("a split has a first part")).collect()
@@ -44,6 +44,7 @@ fn prototype_page_transcript_matches() {
         script.push_str(&format!("{command}\necho '{SEPARATOR}'\n"));
     }
 
+    // The page's commands need curl, so check that it is installed.
     tool("curl");
     let mut shell = tool("bash");
     clean(&mut shell);

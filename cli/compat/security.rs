@@ -117,7 +117,7 @@ fn use_kubernetes(tls: &Path) {
     kubernetes.expect(201, "POST", CONFIG_MAPS, &json!({"metadata": {"name": "a"}, "data": {"a": SECRET}}).to_string());
     let event = json!({"metadata": {"name": "with-a-lease"}, "involvedObject": {"namespace": "default"}});
     kubernetes.expect(201, "POST", EVENTS, &event.to_string());
-    eventually("the watch has the object", || {
+    eventually("the watch reports the config map", || {
         kubernetes.watched().iter().any(|it| it["object"]["data"]["a"] == SECRET)
     });
 }
@@ -145,7 +145,7 @@ fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
     use_rust_clients(ClientOptions::default(), Some(Tls::with_certificate(ca, certificate, key).unwrap()));
     let prometheus = Prometheus::start(site.directory.path(), &lines(PAGE, "yaml").join("\n"));
     use_kubernetes(&tls);
-    eventually("Prometheus reads all members", || prometheus.query("sum(ios_has_leader)").contains(r#","3"]"#));
+    eventually("Prometheus scrapes all members", || prometheus.query("sum(ios_has_leader)").contains(r#","3"]"#));
     assert_eq!(site.is_secret_seen(), [false; 2]);
 }
 

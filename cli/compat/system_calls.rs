@@ -1,4 +1,4 @@
-//! Tests in which `strace` makes a member's system calls fail or wait, or `faketime` gives it a wrong clock.
+//! Tests in which `strace` makes a member's system calls fail or wait, or `faketime` gives a member a wrong clock.
 
 use crate::{
     fixture::{
@@ -43,12 +43,13 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// `strace` slows down all reads of one file, as if the state were large.
+/// `strace` slows down all reads of the `identity` file, so that the member starts as slowly as with a large state.
 #[test]
 fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
-    // Killing `strace` would not stop the member. So the test uses `--until-eof`, and closes the member's stdin.
+    // Killing `strace` would not stop the member. So the member runs with `--until-eof`, and the test stops it by
+    // closing its stdin.
     let serve = cluster.command(&["serve", "--until-eof"]);
     let mut strace = tool("strace");
     clean(&mut strace);
@@ -136,7 +137,7 @@ fn doctor_finds_a_wrong_clock() {
     cluster.ios(&["transfer", "--to", "1"]);
     cluster.ios(&["put", "k", "1"]);
     let is_reported = |(id, what): &(Option<u64>, String)| *id != Some(1) && what.contains("lies in the future");
-    eventually("the doctor finds the time in the future", || findings(&cluster).iter().any(is_reported));
+    eventually("the doctor reports a timestamp in the future", || findings(&cluster).iter().any(is_reported));
     assert_eq!(cluster.command(&["get", "k", "--at", "0s"]).output().unwrap().status.code(), Some(4));
     // Stop the member gracefully: if it is killed, `faketime` leaves shared memory behind.
     cluster.signal(1, Signal::TERM);

@@ -1,4 +1,5 @@
-//! Tests a real member with certificates made by `openssl`: accepted kinds, renewal, and log messages.
+//! Tests a real member with certificates made by `openssl`: which kinds it accepts, how it reloads a renewed
+//! certificate, and what it logs.
 
 use crate::{
     fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},
@@ -44,7 +45,7 @@ impl Member {
         ));
     }
 
-    /// Issues an X.509 version 1 certificate. From version 3.2 on, `openssl` needs an option for that.
+    /// Issues an X.509 version 1 certificate. OpenSSL 3.2 and later need the option `-x509v1` for that.
     fn issue_version_1(&self, name: &str, issuer: &str, days: i32) {
         let signing_options = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
         self.run(&format!(
@@ -126,10 +127,11 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 #[test]
 fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
-    // There are two invalid issuers. The one named `false` is an untrusted CA with the same subject as the trusted CA.
-    // The one named `good` is trusted, but is not a CA.
-    member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
-    member.issue_version_1("forged", "false", 30);
+    // There are two invalid issuers: `impostor` is an untrusted CA with the same subject as the trusted CA, and `good`
+    // is a trusted certificate that is not a CA.
+    member.run(&format!("openssl {P256} >impostor.key"));
+    member.run("openssl req -x509 -key impostor.key -subj /CN=ca -out impostor.crt");
+    member.issue_version_1("forged", "impostor", 30);
     member.issue_version_1("by-a-client", "good", 30);
     member.issue("only-server", "ca", P256, 30, "extendedKeyUsage=serverAuth");
     member.issue("expired", "ca", P256, -1, "");
@@ -148,7 +150,7 @@ fn invalid_certificates_are_refused() {
     assert_eq!(member.metric("ios_tls_handshake_failures_total"), 10.0);
     let log = member.0.log(0);
     member.run(log.split_once("To issue a valid one: ").unwrap().1.split_once('"').unwrap().0);
-    assert_eq!(member.accepts_client("new"), [true; 2], "the advice works");
+    assert_eq!(member.accepts_client("new"), [true; 2], "the command in the log issues a valid certificate");
 }
 
 #[test]

@@ -1,5 +1,7 @@
-//! The speed of the key tree and of the search. This test needs no other program. It is in `compat` because `.ci/run`
-//! runs the `timed_` tests of `compat` in a separate step.
+//! Measures the speed of `/v3/ios/du` (usage by key prefix) and of `/v3/ios/search`.
+//!
+//! Unlike most tests in `compat`, this test needs no other program. It is here because `.ci/run` runs the `timed_`
+//! tests of `compat` in a separate step.
 
 use crate::fixture::usage::{all_pages, filled};
 use base64::{Engine, prelude::BASE64_STANDARD};

@@ -30,15 +30,15 @@ pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     })
 }
 
-/// Warns if this machine, on which the directory of member `id` was formatted, belongs to another member. This is not
-/// an error, because the directory may be copied to the right machine later.
+/// Warns if the data directory of member `id` has been formatted on a machine that has the address of another member.
+/// This is not an error, because the directory may be copied to the right machine later.
 pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
         && let [local] = local_members(file)[..]
         && local != id
     {
         notice(format_args!(
-            "warning: this machine has the address of {local}, not that of {id}. If it is to run {local}, delete the \
+            "warning: this machine has the address of {local}, not that of {id}. To run {local} here, delete the \
              new directory, and use --id {}",
             local.0
         ));
@@ -54,6 +54,7 @@ enum Port {
 }
 
 impl Port {
+    /// The name of this port's setting in `ios.toml`.
     fn key(self) -> &'static str {
         match self {
             Port::Peer => "peer",
@@ -83,7 +84,7 @@ pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
                 .iter()
                 .find(|other| **other != port && other.address_in(addresses) == Some(address))
             {
-                Some(other) => Err(format!("it is its `{}` address too", other.key())),
+                Some(other) => Err(format!("{id} would use it as its `{}` address too", other.key())),
                 None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
             };
             checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
@@ -93,7 +94,7 @@ pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
 }
 
 fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
-    let ip = resolve(address).map_err(|error| format!("its name cannot be resolved ({error})"))?;
+    let ip = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
     }
@@ -105,7 +106,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     let mut others =
         roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
     match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
-        Some(other) => Err(format!("it is a loopback address, which the machine of {other} cannot reach")),
+        Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
         None => Ok(()),
     }
 }
@@ -129,13 +130,13 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         }
         Ok(_) => Ok(()),
         Err(AskError::NotDelivered(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
-            Err(format!("its machine cannot be reached from here ({error})"))
+            Err(format!("the host cannot be reached from here ({error})"))
         }
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
-        Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
+        Err(AskError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
         Err(AskError::NoAnswer(error)) => {
-            // A wrong-port error says which kind of port answered. It names the kind by its key in `ios.toml`, such as
-            // `peer`.
+            // An error that begins with `WRONG_PORT` says which kind of port answered. The error names that kind as
+            // `ios.toml` does, for example `peer`.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

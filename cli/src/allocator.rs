@@ -2,8 +2,8 @@
 //!
 //! Under load a member's log grows until a snapshot replaces most of it. The freed memory is needed again within
 //! seconds. By default mimalloc returns part of it to the system in the meantime, and the system must clear each page
-//! before reuse. With 256 clients this took 5 % of the members' processor time. Also, a virtual machine may get its
-//! memory from the host on demand. A single page fault can then stall all clients for milliseconds.
+//! before reuse. With 256 clients, the clearing took 5 % of the members' processor time. Also, a virtual machine may
+//! get its memory from the host on demand. A single page fault can then stall all clients for milliseconds.
 //!
 //! mimalloc purges (returns free memory to the system) only during allocator calls. So a background thread triggers
 //! the purge. Without that thread, an idle member would keep free memory forever, for example after a compaction.
@@ -16,7 +16,7 @@ use std::{ffi::c_long, time::Duration};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay`: the bindings have no constant for it.
+/// The number of mimalloc's option `mi_option_purge_delay`. The Rust bindings have no constant for this option.
 const PURGE_DELAY_OPTION: mi_option_t = 15;
 
 /// The purge delay in milliseconds. Under full load, a member takes several snapshots in this time.
@@ -29,15 +29,16 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
-/// Loops forever. Returns memory to the system once it has been free for long enough, whichever thread freed it.
+/// Loops forever, and gives memory back to the system once the memory has been free for the purge delay. It does not
+/// matter which thread freed the memory.
 pub fn return_free_memory() {
-    // SAFETY: any thread may call it, any number of times. Without this call, `mi_collect` does nothing on a thread
-    // that has never allocated.
+    // Without this call, `mi_collect` does nothing on a thread that has never allocated.
+    // SAFETY: any thread may call `mi_thread_init`, any number of times.
     unsafe { mi_thread_init() };
     loop {
         #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
         std::thread::sleep(PURGE_INTERVAL);
-        // SAFETY: any thread may call it, and it touches only free memory.
+        // SAFETY: any thread may call `mi_collect`, which touches only free memory.
         unsafe { mi_collect(false) };
     }
 }

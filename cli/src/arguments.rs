@@ -56,8 +56,8 @@ Exit codes:
    5  outcome unknown: the operation may have taken effect
    6  no member answers, or there is no quorum
    8  unhealthy
-  `ios lock`, `ios elect`, `ios semaphore` and `ios register` exit like their command, or also with:
-   9  not obtained, because others hold it
+  `ios lock`, `ios elect`, `ios semaphore` and `ios register` exit with the code of their command, or with:
+   9  the lock was not obtained, because others hold it
   10  the command was interrupted, because the lock could not be kept
   13  a process of the command cannot be killed
  126  the command cannot be run
@@ -108,7 +108,7 @@ impl Arguments {
             .map_err(|advice| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{advice}\n")))?;
         let matches = command.try_get_matches_from_mut(line);
         let matches = matches.map_err(|error| match error.kind() {
-            // Only the help lists the commands in groups, so the groups are built only here.
+            // The groups of commands appear only in the help, so they are built only when help is requested.
             ErrorKind::DisplayHelp => {
                 groups::with_groups(Self::command()).try_get_matches_from(line).err().unwrap_or(error)
             }
@@ -127,7 +127,7 @@ impl Arguments {
         let Some(format) = explicit_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
         let why = match &arguments.command {
-            Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints the bytes of the value only",
+            Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints only the bytes of the value",
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.accepts_output_format() => return Ok(arguments),
             None | Some(Command::Repl) => {
@@ -139,9 +139,9 @@ impl Arguments {
     }
 }
 
-/// The format that the last `--output` or `--json` option selects. `clap` does not report the order of options
-/// across a subcommand, so this function scans the raw arguments up to `--`. Every argument that starts with an
-/// option's name counts as that option.
+/// The format that the last `--output` or `--json` option selects. `clap` does not report the order of two options
+/// if one comes before a subcommand and one after it, so this function scans the raw arguments up to `--`. Every
+/// argument that starts with an option's name counts as that option.
 fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_explicit = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_explicit("output"));
@@ -217,7 +217,7 @@ pub enum Command {
     /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.
     #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^wrong")]
     Doctor {
-        /// Check instead who can reach the data: TLS at every port, and the permissions of files on this machine
+        /// Instead, check who can access the data: TLS at every port, and file permissions on this machine
         #[arg(long)]
         security: bool,
     },
@@ -230,7 +230,7 @@ pub enum Command {
                              ios backup --follow s3://bucket/ios --keep-for 7d\n  \
                              ios backup inspect ios.backup")]
     Backup(Backup),
-    /// Format a data directory for one member of a new cluster with the state of a backup
+    /// Format a data directory from a backup, for one member of a new cluster
     ///
     /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue at a
     /// number derived from the wall clock, so none is issued twice if the clocks are correct. Leases keep their keys
@@ -240,10 +240,12 @@ pub enum Command {
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
     #[command(subcommand)]
-    #[command(before_help = "In this order, the first one on every machine whose disk is left:\n  \
+    #[command(
+        before_help = "Run these steps in order. Run the first step on every machine that still has its disk:\n  \
                              ios recover seal /var/lib/ios --config ios.toml\n  \
                              ios recover build DIRECTORIES --to recovered.ios --config ios.toml\n  \
-                             ios restore recovered.ios --id 0 --config ios.toml --data DIRECTORY")]
+                             ios restore recovered.ios --id 0 --config ios.toml --data DIRECTORY"
+    )]
     Recover(Recover),
     /// Transfer leadership to another member
     #[command(before_help = "Examples:\n  ios transfer           to the follower that responds fastest\n  \
@@ -261,7 +263,7 @@ pub enum Command {
     Member(MemberCommand),
     #[command(flatten)]
     Users(UsersCommand),
-    /// Explain a quorum system: quorum sizes, tolerated failures, load; or why it is unsafe
+    /// Show a quorum system's sizes, fault tolerance and load, or explain why it is unsafe
     #[command(before_help = "Examples:\n  ios quorum majority -n 3\n  ios quorum fixed:2 -n 5\n  \
                              ios quorum weighted:3,1,1,1/q2=4/q1=3 -n 4\n  ios quorum grid:2x3 -n 6\n  \
                              ios quorum explicit:q2=0+1,1+2/q1=1,0+2 -n 3")]

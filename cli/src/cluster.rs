@@ -20,7 +20,7 @@ pub enum Cluster {
     /// Show the configuration in force: quorum system, window and the other settings of `[cluster]`
     #[command(before_help = "Example:\n  ios cluster show")]
     Show,
-    /// Change settings of the running cluster. The files of its members stay as they are
+    /// Change settings of the running cluster. The members' configuration files are not changed
     #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
                              ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
     Set {

@@ -85,8 +85,8 @@ fn local_endpoints() -> Vec<String> {
 }
 
 /// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen on
-/// these ports too. Their addresses must be left out, because a client uses a one-member cluster only after it has
-/// learned which cluster every other endpoint belongs to.
+/// these ports too. Their addresses must be left out: the client would take them for members that are down, and would
+/// then refuse to use a one-member cluster (see `core/src/client/cluster.rs`).
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
         |address: &String| ask(at(address.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
@@ -164,7 +164,7 @@ pub struct Connection {
     endpoints: Vec<String>,
     /// True once an endpoint has answered, or [`check_ports`] has passed.
     are_ports_checked: bool,
-    /// The state of a backup. If set, it answers the reads, and the cluster is not asked.
+    /// A store loaded from a backup. If it is set, reads are answered from this store, and the cluster is not asked.
     store: Option<Box<Store>>,
 }
 
@@ -190,7 +190,7 @@ impl Connection {
         })
     }
 
-    /// A client that reads from the state of a backup.
+    /// A client that reads from `store`, which was loaded from a backup, and not from the cluster.
     pub fn to_store(global: &Global, store: Store) -> Result<Self, CommandError> {
         Ok(Self { store: Some(Box::new(store)), ..Self::open(global)? })
     }
@@ -238,7 +238,7 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
             }
-            // The check runs only once, so allow enough time for a busy member to complete a handshake.
+            // The ports are probed only once, so allow enough time for a busy member to complete a handshake.
             let probe_timeout = Span(self.timeout.0 / 4).clamp(PROBE_TIMEOUT, Span::secs(3));
             if self.client.connection_errors().any(|(_, error)| is_permanent(error))
                 && !std::mem::replace(&mut self.are_ports_checked, true)
@@ -288,7 +288,7 @@ mod tests {
     };
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a member played by a thread")]
+    #[expect(clippy::disallowed_methods, reason = "a thread imitates a member")]
     fn other_programs_on_the_default_ports_are_left_out() {
         let [member, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [member_address, other_address] =

@@ -1,6 +1,7 @@
 //! `ios dev`: runs a whole cluster on this machine, for development and tests.
 //!
-//! Every member is a separate process, so users can kill one and watch the others. All stop when `ios dev` ends.
+//! Every member is a separate process, so users can kill one and watch the others. All members stop when `ios dev`
+//! ends.
 
 use crate::{
     certificates::{self, Authority},
@@ -43,7 +44,7 @@ const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
 
 #[derive(Args, Clone, Debug)]
 pub struct Dev {
-    /// Number of members [default: 3, or as many as the --config file has; its other settings apply too]
+    /// Number of members [default: 3, or as many as in the --config file, whose other settings apply too]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: Option<u8>,
     /// Client port of the first member. Peer ports begin 10 above it, and HTTP ports 4265 above it
@@ -52,7 +53,7 @@ pub struct Dev {
     /// Keep the data in this directory. Without it, data is temporary and removed at the end
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Make certificates, and require TLS with them at every port
+    /// Make certificates, and require TLS with these certificates on every port
     #[arg(long)]
     pub tls: bool,
 }
@@ -124,8 +125,8 @@ impl DevCluster {
         };
     }
 
-    /// Fails if another process uses one of the ports. The error suggests free ports unless `--data` is given,
-    /// because a cluster with data cannot change its ports.
+    /// Fails if another process uses one of the ports. The error suggests free ports, but only without `--data`,
+    /// because a cluster with existing data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
@@ -204,7 +205,7 @@ fn run_cluster(
 }
 
 /// Issues certificates for the members in `config`, reusing the CAs of an earlier run if present. Returns the paths of
-/// the client's files.
+/// the files that a client needs: the CA certificate, the client certificate and its key.
 fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
     let directory = config.with_file_name(certificates::DIRECTORY);
     let authority = if directory.exists() { Authority::open(&directory) } else { Authority::create(&directory) }?;
@@ -240,8 +241,8 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
         Ok(_) => Err(CommandError::new(
             Exit::Usage,
             format!(
-                "{} describes another cluster than {} members from port {} on. Use the options that this directory was \
-                 created with, or choose another one with --data",
+                "{} does not match the requested cluster of {} members with base port {}. Use the options that this \
+                 directory was created with, or choose another directory with --data",
                 path.display(),
                 cluster.nodes,
                 cluster.base_port
@@ -349,6 +350,7 @@ impl DevMembers {
     }
 }
 
+/// Prints the addresses of the members, and the commands for using the cluster.
 fn announce(
     cluster: &DevCluster,
     members: &DevMembers,
@@ -378,11 +380,12 @@ fn announce(
     line("to restart a member after killing it, run in another terminal:")?;
     members.restart_commands.iter().try_for_each(|command| line(format_args!("  {command}")))?;
     if let Some(files) = client_files {
-        line(format_args!("first, for every command of ios:  {}", certificates::export_command(files)))?;
+        line(format_args!("before any ios command, run:  {}", certificates::export_command(files)))?;
     }
     let config = quoted(&config.display().to_string());
     if let Some(other) = crate::options::system_config() {
-        line(format_args!("first, because commands use {} by default:  export IOS_CONFIG={config}", other.display()))?;
+        let other = other.display();
+        line(format_args!("commands use {other} by default, so first run:  export IOS_CONFIG={config}"))?;
     }
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
@@ -390,7 +393,7 @@ fn announce(
     if cluster.has_default_ports()
         && cluster.etcd_ports[..] != (first_port..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
     {
-        line(format_args!("ports from {first_port} on are in use, so etcd clients need other ports:"))?;
+        line(format_args!("default etcd ports ({first_port} and up) are in use, so etcd clients need other ports:"))?;
     }
     let with_files = |names: [&str; 3]| -> String {
         let paths = client_files.into_iter().flatten().map(|path| quoted(&path.display().to_string()));
@@ -454,7 +457,7 @@ mod tests {
         fs::write(&path, old_lines.join("\n") + "\n").unwrap();
         write_config(&dev(2), &path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
-        assert!(write_config(&dev(3), &path).unwrap_err().to_string().contains("another cluster than 3 members"));
+        assert!(write_config(&dev(3), &path).unwrap_err().to_string().contains("requested cluster of 3 members"));
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
     }
 }

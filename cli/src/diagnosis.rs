@@ -29,7 +29,7 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of the finding. Its alert and its section in `docs/runbook.md` are named after the finding.
+    /// The name of the finding. The matching alert and the section in `docs/runbook.md` are named after it.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
@@ -175,7 +175,7 @@ impl Subject<'_> {
         self.all_others().map(|(_, other)| other).filter(|other| other.status.cluster == self.status.cluster)
     }
 
-    /// Members to which this one has no connection.
+    /// The peers to which the examined member has no connection.
     fn missing_peers(&self) -> Vec<NodeId> {
         unreachable_peers(self.status)
     }
@@ -214,7 +214,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         return problem;
     }
     if error == Refusal::NotReady.to_string() {
-        let advice = "wait until it has read its data; if this persists, its log says what it waits for";
+        let advice = "wait until the member has read its data; if this persists, its log says what it is waiting for";
         return ("it is still starting".to_owned(), advice.into());
     }
     let is_reachable_by_peers = |node| statuses(all).any(|status| status.reachable.contains(node));
@@ -258,7 +258,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
         // would have no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
-        advice.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
+        advice.text +=
+            " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
         // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
         advice.text += &format!(" ({})", replace_inline(member, all));
@@ -267,7 +268,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         // members refuse it when it comes back with the newly formatted directory.
         let (stop, data) = (&start_info.launch.stop, &start_info.launch.data);
         advice.text +=
-            &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and ask again)");
+            &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and repeat this check)");
     }
     (format!("it does not answer ({error})"), advice)
 }
@@ -277,16 +278,18 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let other =
         subject.more_common_report(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // This member may be listening at an address that belongs to a member of the other cluster. If so, the report
-    // `other` has the command that starts the owner of the address.
+    // The examined member may be listening at an address that the other cluster has assigned to one of its own members.
+    // If so, the report `other` has the command that starts that member.
     let expected_launch = other
         .launches
         .get(&subject.status.node)
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
         (Some(expected_launch), Some(own_start)) => {
-            let text =
-                format!("stop it, and start the member that has this address{}", subject.member.machine_suffix());
+            let text = format!(
+                "stop it, and start the member that should listen at this address{}",
+                subject.member.machine_suffix()
+            );
             Some((
                 description,
                 Advice { text, commands: vec![format!("{} && {}", own_start.launch.stop, expected_launch.start)] },
@@ -334,7 +337,7 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     let lag = highest_commit.saturating_sub(subject.status.applied.0);
     let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
     let next_step =
-        "wait while its lag in `ios status` falls; if it does not, the member's disk or network is too slow";
+        "wait for it to catch up; if its lag in `ios status` does not fall, the member's disk or network is too slow";
     problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next_step)
 }
 
@@ -379,7 +382,8 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);
     let skew = Span(offset.unsigned_abs());
     let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
-    let next_step = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";
+    let next_step = "set up NTP on its machine: a wrong clock makes logs hard to compare, and a restored cluster \
+        derives its first revision from the clock";
     (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))
 }
 

@@ -61,7 +61,7 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
         is_current: true,
         description: why.clone(),
         next_step: if members.iter().any(may_be_stopped) {
-            "start the stopped members below until a quorum runs; if the disks of too many are lost for good, see \
+            "start the stopped members below until a quorum runs; if too many disks are lost for good, see \
              `ios recover --help`"
         } else {
             "solve the problems below; if there are none, see the logs of the members"
@@ -69,8 +69,8 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
         .to_owned(),
         commands: Vec::new(),
     };
-    // If the quorum is lost for good, no disk can be replaced. The findings about members with a lost disk are then
-    // dropped.
+    // If the quorum is lost for good, no disk can be replaced. So the findings about members with a lost disk are
+    // left out.
     let has_lost_disk =
         |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
     let is_redundant = |finding: &Finding| {
@@ -126,11 +126,11 @@ mod tests {
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
             wrong  cluster: nothing is committed: n0, the leader, does not answer
-                   start the stopped members below until a quorum runs; if the disks of too many are lost for good, see `ios recover --help`
+                   start the stopped members below until a quorum runs; if too many disks are lost for good, see `ios recover --help`
             wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
-                   check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and the firewalls
+                   check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
             soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged
-                   if [unsafe] in /c/ios.toml has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` from [unsafe], then restart it:
+                   if [unsafe] in /c/ios.toml has `forget`, leave the member running and set up a new cluster; otherwise remove `persistence` from [unsafe], then restart it:
                      kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
             3 problems found; members asked: 2; nothing is committed
         "#]]

@@ -36,7 +36,7 @@ pub enum Exit {
     Invariant = 11,
     /// A member stopped because its state differs from that of other members.
     Divergence = 12,
-    /// A process of the user's command is still running after SIGKILL.
+    /// The user gave `ios` a command to run, and a process of that command is still running after SIGKILL.
     StillRunning = 13,
     /// The user's command cannot be started. Codes 126 and 127 mean the same as in shells.
     CannotRun = 126,
@@ -81,7 +81,7 @@ impl CommandError {
     }
 
     /// The error for a member that stopped itself because of a fault.
-    pub fn fenced(fault: &Fault) -> Self {
+    pub fn from_fault(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,
             Fault::Divergence { .. } | Fault::State { .. } => Exit::Divergence,
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn refused_disk_and_wrong_config_have_different_exit_codes() {
-        let exit = |why| CommandError::fenced(&Fault::Refused { by: NodeId(1), why }).exit;
+        let exit = |why| CommandError::from_fault(&Fault::Refused { by: NodeId(1), why }).exit;
         assert_eq!(exit(LinkRefusal::Disk), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Incarnation), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Genesis), Exit::Usage);

@@ -27,8 +27,8 @@ const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// could fail a check just because little time was left.
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 
-/// Checks the cluster and prints the result. With `wait`, repeats the check until it passes or that time is over, and
-/// prints only the last result.
+/// Checks the cluster and prints the result. If `wait` is given, repeats the check until it passes or `wait` has
+/// elapsed, and prints only the last result.
 pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
@@ -63,7 +63,8 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
 pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
     let timeout = Some(Duration::from_nanos(global.timeout.0));
-    // Docker passes the proxy of its host to containers, and that proxy cannot reach their loopback addresses.
+    // No proxy is used. Docker passes the host's proxy settings to containers, but that proxy cannot reach a
+    // container's loopback address.
     let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(timeout);
     let response = config.build().new_agent().get(format!("http://{address}/readyz")).call();
     let answer = response.and_then(|mut response| Ok((response.status(), response.body_mut().read_to_string()?)));
@@ -116,8 +117,8 @@ impl ClusterHealth {
             let left = deadline.since(clock.now());
             let commit = test_commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
-                // The reports predate the commit and may show an election that has just ended, so they are fetched
-                // again.
+                // The reports predate the commit and may still show no leader although the election has ended. So the
+                // reports are fetched again.
                 return Ok(Self { members: ask_all(global)?, commit });
             }
             if commit.is_ok() || clock.now() >= deadline || have_permanent_errors(&members) {

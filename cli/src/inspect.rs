@@ -54,8 +54,9 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 struct DataDirectory {
     /// The slots of the identity file that hold a damaged copy of the identity.
     damaged_slots: Vec<usize>,
-    /// Whether the directory is sealed, so that its member never votes again.
+    /// Whether `ios recover seal` has sealed the directory, so that its member never votes again.
     is_sealed: bool,
+    /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
     has_damaged_genesis: bool,
     identity: Identity,
     recovered: Recovered,
@@ -68,8 +69,8 @@ struct FileSummary {
     bytes: u64,
     /// The number of intact records.
     records: usize,
-    /// The number of corrupt records. A record counts as corrupt if a readable slot of the id table names it, but the
-    /// file has no intact copy of it.
+    /// The number of corrupt records. A segment keeps a second copy of each record's header in a *slot*. A record
+    /// counts as corrupt if its slot is readable, but the file has no intact copy of the record itself.
     corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,
@@ -154,7 +155,7 @@ impl DataDirectory {
             _ => "empty".to_owned(),
         };
         let snapshot = match (&recovered.snapshot, recovered.base) {
-            (Some(snapshot), _) => format!("up to index {}, {} bytes, whole", snapshot.index, snapshot.length),
+            (Some(snapshot), _) => format!("up to index {}, {} bytes, intact", snapshot.index, snapshot.length),
             (None, Index::ZERO) => "none".to_owned(),
             (None, base) => format!("up to index {base}, damaged"),
         };
@@ -245,6 +246,7 @@ fn read_with_holes(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<
     image
 }
 
+/// For example "1 record is" or "2 records are".
 fn count_with_verb(count: usize, what: &str) -> String {
     if count == 1 { format!("1 {what} is") } else { format!("{count} {what}s are") }
 }

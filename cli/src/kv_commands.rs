@@ -47,7 +47,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         return Ok(exit);
     }
     // The value is read first, so that a missing file fails before connecting.
-    let value = value(command)?;
+    let value = value_to_put(command)?;
     let mut connection = Connection::open(global)?;
     let result = match command {
         KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
@@ -130,13 +130,13 @@ fn run_single(
         KvCommand::Get { raw: true, .. } => OutputForm::Raw,
         _ => OutputForm::Format(global.output.unwrap_or(Format::Simple)),
     };
-    let printed = print(command, &answer, form)?;
-    data(&printed.text)?;
-    if let Some(remark) = printed.notice {
+    let output = format_answer(command, &answer, form)?;
+    data(&output.text)?;
+    if let Some(remark) = output.notice {
         notice(remark);
     }
     show_revision(global, answer.revision, has_changed(&outcome_of(&answer.reply)?));
-    Ok(printed.exit)
+    Ok(output.exit)
 }
 
 /// Implements `--show-revision`. A request that changes nothing returns the revision of an earlier write. That revision
@@ -184,7 +184,7 @@ fn put_with_ttl(
 }
 
 /// The value that `ios put` writes; empty for other commands.
-fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
+fn value_to_put(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
     match command {
         KvCommand::Put { file: Some(file), .. } => read_value(file),
         KvCommand::Put { value: Some(value), .. } => {
@@ -216,6 +216,7 @@ fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
     Ok(value)
 }
 
+/// Encodes the request for a command that is a single operation.
 fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
     fn single_key(key: &OsString) -> Range<'_> {
         Range::new(Keys::One(key.as_bytes()))
@@ -223,7 +224,7 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
     encode(&[match command {
         KvCommand::Get { key: Some(key), selection, .. } => {
             let Moment::Revision(at) = selection.at.unwrap_or(Moment::Revision(Revision(0))) else {
-                unreachable!("`get` has resolved the time")
+                unreachable!("`get` has converted `--at` to a revision")
             };
             Operation::Range(Range { at, ..single_key(key) })
         }
@@ -284,8 +285,8 @@ enum KeyResult<'a> {
     NotSwapped(Option<Metadata>),
 }
 
-/// Formats the answer to `command`. Writes nothing: the caller prints the returned text and notice.
-fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<CommandOutput, CommandError> {
+/// Formats the answer to `command` as text for stdout and a notice for stderr, and chooses the exit code.
+fn format_answer(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<CommandOutput, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
     let result = key_result(command, &outcome)
         .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not match the command"))?;
@@ -340,8 +341,9 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        // A brief reply has no results to print. So it is returned as a `CommandError`, even after a success: the
-        // message is printed as a notice, and the exit code reports the outcome.
+        // A brief reply tells only whether the request succeeded, and has no results to print. So it is returned as a
+        // `CommandError`, even after a success: the message is printed as a notice, and the exit code reports the
+        // outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
                 BriefReply::Done { succeeded: true } => Exit::Ok,
@@ -486,17 +488,17 @@ fn insert_metadata(object: &mut Map<String, Value>, metadata: Metadata) {
     }
 }
 
-/// Heading of a table of keys and values; [`pair`] builds its rows.
+/// Heading of a table of keys and values; [`pair_row`] builds its rows.
 const PAIR_HEADING: [&str; 5] = ["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"];
 
-fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
+fn pair_row(key: String, value: String, metadata: Metadata) -> Vec<String> {
     vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
 fn table(command: &KvCommand, result: &KeyResult<'_>) -> Vec<u8> {
     let key = || name_and_key(command).1.map_or_else(String::new, cell);
     let lines = match result {
-        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), cell(found.value), found.metadata)]),
+        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair_row(key(), cell(found.value), found.metadata)]),
         KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
     };

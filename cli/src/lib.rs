@@ -84,7 +84,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
     // `ios dev` and `ios bench` ignore the system's configuration file. They start their own clusters, and must never
-    // put load on this machine's cluster unless the user asks for it.
+    // put load on the cluster that this file describes, unless the user asks for that.
     if global.config.is_none() && !matches!(command, Some(Command::Dev(_) | Command::Bench(_))) {
         global.config = options::system_config();
     }

@@ -10,13 +10,13 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
-/// The hint for a password that would be sent in plaintext.
+/// The hint for the error that a password would be sent in plaintext.
 pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
 
 /// The hint for a denied status or report request.
-pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator to replace a disk: \
-    by IOS_USER and IOS_PASSWORD, or by a certificate in IOS_CERT and IOS_CERT_KEY";
+pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator if you are \
+    replacing a disk. To log in, set IOS_USER and IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
 
 /// Whether `error` reports an authentication or authorization failure.
 pub fn is_denial(error: &str) -> bool {
@@ -25,10 +25,10 @@ pub fn is_denial(error: &str) -> bool {
 
 #[derive(Args, Clone)]
 pub struct LoginOptions {
-    /// Log in as this user. On a terminal, a missing password is asked for
+    /// Log in as this user. On a terminal, ios prompts for the password if none is given
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]", env = "IOS_USER", hide_env_values = true)]
     user: Option<String>,
-    /// The password of --user. Prefer the variable: other users of the machine can see a command line
+    /// The password of --user. Prefer the environment variable, because other local users can see a command line
     #[arg(long, global = true, value_name = "PASSWORD", env = "IOS_PASSWORD", hide_env_values = true)]
     password: Option<String>,
     /// Send the password to other machines even without TLS. Only for a network that you trust
@@ -61,7 +61,7 @@ impl LoginOptions {
     }
 }
 
-/// Asks for a new password twice on a terminal. Otherwise the password is the first line of standard input.
+/// Reads a new password. On a terminal, asks for it twice. Without a terminal, reads the first line of standard input.
 pub fn read_new_password(user: &str) -> Result<String, CommandError> {
     let password = checked(read_line(&format!("New password of {user}: "))?)?;
     if io::stdin().is_terminal() && read_line("The same again: ")? != password {

@@ -19,12 +19,12 @@ use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
-    /// List the members with their disks: the voters, and the learners that wait to become voters
+    /// List the members and their disks, including learners that are waiting to become voters
     #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
     Ls,
-    /// Make new disks members of the cluster
+    /// Add members to the cluster
     ///
-    /// Each disk must have joined first, with `ios serve --id ID --join HOST:PORT`.
+    /// Each new member must first have joined as a learner, with `ios serve --id ID --join HOST:PORT`.
     #[command(before_help = "Example:\n  ios member add 3 4")]
     Add {
         #[command(flatten)]
@@ -37,10 +37,10 @@ pub enum MemberCommand {
     /// Remove members. A removed member stops automatically. A leader transfers its leadership first
     #[command(before_help = "Example:\n  ios member remove 0 1", visible_alias = "rm")]
     Remove(Members),
-    /// Give the vote of a lost disk to the new one that has joined in its place
+    /// Transfer a member's vote from its lost disk to the new disk that has joined in its place
     ///
-    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. Adding `--replace` there makes this step
-    /// unnecessary.
+    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. Adding `--replace` to that command makes this
+    /// step unnecessary.
     #[command(before_help = "Example:\n  ios member replace 2")]
     Replace {
         /// Id of the member
@@ -49,7 +49,7 @@ pub enum MemberCommand {
     },
     /// Tell members and clients that a member has new addresses
     ///
-    /// The member itself listens where its own configuration file says: change that, too, and restart it.
+    /// A member listens on the addresses in its own configuration file. Change that file too, and restart the member.
     #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
     Move(Move),
 }
@@ -94,11 +94,11 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
             (Edit { moves: [(id, Addresses { peer, client, etcd })].into(), ..Edit::default() }, false)
         }
     };
-    let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
+    let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let outcome = operator(global)?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
-        // A failed address check is only a warning with `--force`. The same holds for a replacement, because the
-        // cluster needs it to regain its redundancy.
-        Err(why) if skips_checks || !edit.replace.is_empty() => {
+        // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced, because
+        // the cluster needs the new disk to regain its redundancy.
+        Err(why) if is_forced || !edit.replace.is_empty() => {
             notice(format_args!("warning: {why}"));
             Ok(())
         }
@@ -114,7 +114,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     describe(&edit, &outcome).into_iter().try_for_each(line)?;
     print_epoch(&outcome.after.in_force)?;
     for id in edit.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
-        notice(format_args!("if {id} does not listen there yet, change its own configuration file, and restart it"));
+        notice(format_args!("if {id} still listens on its old addresses, edit its configuration and restart it"));
     }
     Ok(Exit::Ok)
 }
@@ -154,7 +154,8 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
     affected.iter().map(sentence).collect()
 }
 
-/// The last eight digits of a disk's nonce. All disks of a restored cluster have the same first digits.
+/// The last eight hexadecimal digits of a disk's nonce (its random id). The first digits would not do, because they are
+/// the same on all disks of a restored cluster.
 pub fn short_nonce(nonce: DiskNonce) -> String {
     format!("{:08x}", nonce.0 as u32)
 }
@@ -263,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_ids_differ_in_a_restored_cluster() {
+    fn short_nonces_differ_in_a_restored_cluster() {
         let origin = 0xff29_80ec_0000_0000 << 64;
         assert_eq!([1, 0xabc].map(|random| short_nonce(DiskNonce(origin | random))), ["00000001", "00000abc"]);
     }

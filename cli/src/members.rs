@@ -49,9 +49,9 @@ pub struct PolledMember {
 pub struct StartInfo {
     /// The member's own description of how it was started.
     pub launch: Launch,
-    /// Whether it was started on this machine.
+    /// Whether the member was started on this machine.
     pub is_local: bool,
-    /// Whether its data directory is on this machine and is missing or empty.
+    /// Whether the member was started on this machine, and its data directory is missing or empty.
     pub is_blank: bool,
 }
 
@@ -76,8 +76,8 @@ impl StartInfo {
     }
 }
 
-/// Asks all members for their reports: first at the endpoints of the command line, then at any other addresses found
-/// in those reports.
+/// Asks all members for their reports: first at the endpoints given on the command line, then at any other addresses
+/// found in those reports.
 pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let endpoints = endpoints(global)?;
     let timeout = global.timeout.min(REPORT_TIMEOUT);
@@ -92,7 +92,8 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     // If a member answered at one address, its other, unresponsive addresses are dropped.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
     members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
-    // After a membership change, the configuration file might still list the addresses of removed members.
+    // After a membership change, the configuration file might still list the addresses of removed members. So addresses
+    // that belong to no known member are dropped.
     if leader(&members).and_then(PolledMember::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
         members.retain(|member| member.node.is_some());
     }
@@ -109,19 +110,21 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     Ok(members)
 }
 
-/// The members as the surveying member sees them, for the web console. No member counts as local, because the user's
-/// browser may be on any machine. A member is left out if it is running but the survey cannot reach it: the surveying
-/// member already reports the missing link.
+/// Converts the result of a survey, in which one member has asked all others for their reports. The web console uses
+/// this. No member counts as local, because the user's browser may be on any machine. A member is left out if it is
+/// running but has no link to the surveying member, because the surveying member already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let (own_report, latency) = (&overview.own, overview.duration);
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
-    let has_link =
+    let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
     let member = |(&node, answer): (&NodeId, &Result<Answer, Silence>)| {
         let answer = match answer {
             Ok(answer) => Ok(answer.report.clone()),
             Err(Silence::Timeout) => Err("timed out".to_owned()),
-            Err(Silence::NoLink) if !has_link(node) => Err(format!("no link from {}", own_report.status.node)),
+            Err(Silence::NoLink) if !is_reachable_by_others(node) => {
+                Err(format!("no link from {}", own_report.status.node))
+            }
             Err(_) => return None,
         };
         let launch = own_report.launches.get(&node).filter(|launch| launch.is_printable());
@@ -152,8 +155,9 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Further addresses to try for the members that have not answered. They come from the reports of the other members,
-/// which know addresses from two sources: their configurations, and what each member announces on connecting to a peer.
+/// Further addresses to try for the members that have not answered. They come from the reports of the other members.
+/// A report has addresses from two sources: the reporting member's configuration, and the address that each peer
+/// announced when it connected.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
@@ -242,7 +246,7 @@ pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
     members.iter().filter_map(PolledMember::status)
 }
 
-/// The leader of this cluster. If several members claim to lead, the one with the highest view.
+/// The leader of `cluster`. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
     let leads = |status: &&Status| status.role == Role::Leader && status.cluster == Some(cluster);
     let view = |member: &&PolledMember| member.status().filter(leads).map(|status| status.view);

@@ -38,7 +38,8 @@ impl Moment {
         // be older than the requested moment, so `revision` cannot be trusted.
         if revision < current && time < future && search(connection, future)?.0 == revision {
             let why = format!(
-                "not done: the times after revision {revision} lie in the future; give a revision, and see `ios doctor`"
+                "not done: the changes after revision {revision} have timestamps in the future; give a revision \
+                 instead of a time, and see `ios doctor`"
             );
             return Err(CommandError::new(Exit::NotDone, why));
         }
@@ -59,7 +60,7 @@ pub fn future() -> UnixTime {
     UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
 }
 
-/// The revision at `time`, and the current one.
+/// Asks the cluster for the revision at `time`. Returns that revision and the current revision.
 fn search(connection: &mut Connection, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
     let answer = connection.ask(Access::Read, encode_list(&[Operation::RevisionAt { time }]).into())?;
     let invalid = CommandError::new(Exit::Error, "invalid answer: not a revision");
@@ -69,7 +70,7 @@ fn search(connection: &mut Connection, time: UnixTime) -> Result<(Revision, Revi
             _ => Err(invalid),
         },
         Ok(Reply::Refused(error @ ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
-            let advice = "For older states, get, export, history and revert take --archive";
+            let advice = "To reach older states, use --archive with get, export, history or revert";
             Err(CommandError::new(Exit::NotDone, format!("not done: {error}\n{advice}")))
         }
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_number_is_a_revision_and_a_unit_makes_an_age() {
+    fn a_bare_number_is_a_revision_and_a_number_with_a_unit_is_an_age() {
         let parse = |text| Moment::parse(text, "2026-12-28T12:00Z".parse().unwrap());
         assert_eq!(parse("90"), Ok(Moment::Revision(Revision(90))));
         for text in ["90m", "1h30m", "2026-12-28T11:30+01:00"] {

@@ -1,8 +1,9 @@
 //! Non-blocking standard output and standard error, for `ios serve` and `ios dev`.
 //!
-//! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not wait for it.
-//! So other threads only append to a buffer of at most [`BUFFER_BYTES_MAX`] bytes, and one thread per stream writes
-//! that buffer out. Lines that do not fit are dropped, and their number is logged once there is room again.
+//! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not block on its
+//! output. So each stream has a buffer of at most [`BUFFER_BYTES_MAX`] bytes, and a thread that writes the buffer out.
+//! All other threads only append to the buffer. Lines that do not fit are dropped, and the number of dropped lines is
+//! logged once there is room again.
 
 use std::{
     io::{self, ErrorKind, Write},

@@ -10,7 +10,8 @@ use iosdb_core::{
 use iosdb_store::{TTL_MAX, TTL_MIN};
 use std::{ffi::OsString, path::PathBuf};
 
-/// The heading of the global options in each command's help. It makes the command's own options appear first.
+/// The heading of the global options in each command's help. A separate heading puts them after the command's own
+/// options.
 pub const GLOBAL_HEADING: &str = "Global options";
 
 /// The names of all environment variables of Ios begin with this.
@@ -24,8 +25,8 @@ const SYSTEM_CONFIG: &str = "/etc/ios/ios.toml";
 #[command(next_help_heading = GLOBAL_HEADING)]
 pub struct Global {
     /// Read the cluster's members and settings from this file. The default is /etc/ios/ios.toml, if it exists and
-    /// IOS_CONFIG is not set to nothing. Without a file, commands connect to the default ports of this machine. On the
-    /// command line, it overrides IOS_ENDPOINTS
+    /// IOS_CONFIG is not set to an empty string. Without a file, commands connect to the default ports of this machine.
+    /// If given on the command line, this option overrides IOS_ENDPOINTS
     #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
     pub config: Option<PathBuf>,
     /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
@@ -72,8 +73,9 @@ impl Global {
     }
 }
 
-/// The default of `--config`. An empty `IOS_CONFIG` turns it off. The file is the default even if it cannot be read,
-/// or if its existence cannot be checked. The command then fails instead of using another cluster.
+/// The default of `--config`: the system's configuration file, unless that file is absent or `IOS_CONFIG` is empty. The
+/// file is the default even if it cannot be read, or if its existence cannot be checked. The command then fails instead
+/// of using another cluster.
 pub fn system_config() -> Option<PathBuf> {
     let path = PathBuf::from(SYSTEM_CONFIG);
     let is_turned_off = std::env::var_os("IOS_CONFIG").is_some_and(|value| value.is_empty());
@@ -123,11 +125,11 @@ pub struct Serve {
     /// `replace = "auto"`
     #[arg(long)]
     pub init: bool,
-    /// Join the running cluster of the member with this client address, as a new member or in place of a lost disk.
+    /// Join a running cluster, as a new member or in place of a lost disk. Give the client address of a current member.
     /// This formats the data directory if it is missing or empty
     #[arg(long, value_name = "HOST:PORT", value_parser = endpoint, conflicts_with = "init")]
     pub join: Option<String>,
-    /// Give the vote of the lost disk to this one as soon as it is up to date
+    /// Let this member's new disk vote in place of the lost disk, as soon as the new disk is up to date
     #[arg(long, requires = "join")]
     pub replace: bool,
     /// Listen for other members on this address. They still connect to the address in the configuration
@@ -136,16 +138,16 @@ pub struct Serve {
     /// Listen for clients on this address. The address in the configuration is still the advertised one
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
     pub listen_client: Option<String>,
-    /// Also serve all clients on this address, as on the client address
+    /// Serve all kinds of clients on this address too, in addition to the client address
     #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
     pub http: Option<String>,
-    /// Also serve all clients on this address, which etcd clients learn
+    /// Serve all kinds of clients on this address too, and advertise it to etcd clients
     #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address
     #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = address)]
     pub metrics: Option<String>,
-    /// Let `ios` on this machine act as root without a password, to replace a lost one
+    /// Let `ios` on this machine act as root without a password, so that a lost root password can be replaced
     #[arg(long)]
     pub root_on_loopback: bool,
     /// Stop cleanly when standard input ends, for example when the parent process dies
@@ -196,7 +198,8 @@ pub fn ttl(text: &str) -> Result<Span, String> {
         .ok_or(format!("must be from {TTL_MIN} to 100 years"))
 }
 
-/// Parses an option that counts whole units of time, such as `--seconds`. It also accepts a duration with a unit.
+/// Parses an option that is a whole number of `unit`s, such as `--seconds`. The text may be a bare number, or a
+/// duration such as `2m`.
 pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
     let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let span = span.map_err(|error| error.to_string())?;

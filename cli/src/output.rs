@@ -38,8 +38,8 @@ pub fn is_unprintable(character: char) -> bool {
 }
 
 /// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `kept` stay
-/// as they are. JSON output can contain unprintable characters from U+007F upwards. These get a `\u` escape, so that
-/// the JSON stays valid.
+/// as they are. JSON output can contain unprintable characters from U+007F upwards, because JSON does not require
+/// them to be escaped. These characters get a `\u` escape, so that the JSON stays valid.
 fn escaped(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -65,7 +65,8 @@ pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
     escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
 }
 
-/// A key or a value as a cell of a table. Line breaks are escaped in a pipe too, so that the data cannot forge a row.
+/// A key or a value as a cell of a table. Line breaks are escaped even if stdout is not a terminal, so that the data
+/// cannot forge a row.
 pub fn cell(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&field(bytes)).replace('\n', "\\n")
 }

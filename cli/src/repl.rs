@@ -133,7 +133,7 @@ impl Interpreter<'_> {
 
 fn greeting() -> String {
     format!(
-        "Ios {}, interactive client. `exit` ends it.\n\
+        "Ios {}, interactive client. Type `exit` to leave.\n\
          `help` lists the commands, `help put` explains one. Tab completes keys too.",
         env!("CARGO_PKG_VERSION")
     )
@@ -144,12 +144,13 @@ fn help() -> String {
     text += "    a; b; c: several commands as one atomic request\n    \
              if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
              \"two words\": quoted text is one argument\n\
-             Every command of ios works too, with its options, on a line of its own. Ctrl-C ends it:\n";
+             Every command of ios works too, with its options, on a line of its own. Ctrl-C stops such a command:\n";
     let root = Arguments::command();
     let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);
     let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
     text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
-    text + "    help [command]: to explain a command and its options\n    help, exit: this text, the end\n"
+    text + "    help [command]: to explain a command and its options, or to show this text\n    \
+            exit: to leave the interactive client\n"
 }
 
 fn describe(verb: &Verb) -> String {
@@ -180,7 +181,7 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
             LineOutcome::Done => {}
             LineOutcome::End => break,
             LineOutcome::Failed(exit) => {
-                // An unknown outcome is the worst: the caller must not overlook it.
+                // An unknown outcome counts as the most severe failure, because the caller must not overlook it.
                 worst_exit =
                     if [worst_exit, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst_exit.max(exit) };
                 (failures, first_failed_line) = (failures + 1, if failures == 0 { number } else { first_failed_line });
@@ -190,7 +191,7 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     match failures {
         0 => {}
         1 => output::notice(format_args!("ios: line {first_failed_line} failed")),
-        _ => output::notice(format_args!("ios: {failures} lines failed, first line {first_failed_line}")),
+        _ => output::notice(format_args!("ios: {failures} lines failed, starting with line {first_failed_line}")),
     }
     Ok(worst_exit)
 }

@@ -1,8 +1,8 @@
 //! `ios doctor --security`: checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
 //!
-//! Ports are probed as an unauthenticated client, because a running member's settings may differ from the file. Files
-//! are checked only for members on this machine. Authentication is checked too, although the benchmark does not
-//! require it.
+//! Ports are probed as an unauthenticated client, because a running member's settings may differ from the
+//! configuration file. Data directories and key files are checked only for members on this machine. Authentication is
+//! checked too, although the benchmark does not require it.
 
 use crate::{
     config::{ClusterFile, MemberConfig},
@@ -80,7 +80,10 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             [&who, *control, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
         };
         data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
-        line("2.3 and 2.6 always hold: a member makes no certificates. Files are checked only on a member's machine")?;
+        line(
+            "CIS controls 2.3 and 2.6 always hold, because a member never generates its own certificates. A member's \
+             files are checked only if the member runs on this machine",
+        )?;
     }
     Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
 }
@@ -97,9 +100,9 @@ fn local_data(member: &PolledMember) -> Option<&Path> {
 }
 
 fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3] {
-    let at_client_ports = |tls: Option<&Tls>, remedy: &str| {
+    let at_client_ports = |tls: Option<&Tls>, problem_and_remedy: &str| {
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
-        let mut verdicts = addresses.map(|address| probe(address, tls, remedy));
+        let mut verdicts = addresses.map(|address| probe(address, tls, problem_and_remedy));
         verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
     };
     let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
@@ -117,16 +120,17 @@ fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3]
 }
 
 /// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
-fn probe(address: &str, tls: Option<&Tls>, remedy: &str) -> Verdict {
+/// On failure, `problem_and_remedy` completes the message "ADDRESS answers ...".
+fn probe(address: &str, tls: Option<&Tls>, problem_and_remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
     let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
-    let refusal = if tls.is_some() { "it requires a certificate" } else { "it speaks only TLS" };
+    let refusal = if tls.is_some() { "it requires a client certificate" } else { "it speaks only TLS" };
     match error.map(|error| io::Error::from(error).to_string()) {
         Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
-        // A wrong-port error shows that a peer port has read the request. So that error fails the check, in the last
-        // arm. Any other error leaves the result unknown.
+        // A wrong-port error shows that a peer port has read the request, so the last arm treats that error like an
+        // answer: the check fails. Any other error leaves the result unknown.
         Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
-        _ => Verdict::Fail(format!("{address} answers {remedy}")),
+        _ => Verdict::Fail(format!("{address} answers {problem_and_remedy}")),
     }
 }
 
@@ -151,7 +155,7 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
     checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
     let Some(peers) = peers else { return checks };
     if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
-        let why = "client_ca and peer_ca share an authority; only peer_names keeps clients from being members";
+        let why = "client_ca and peer_ca share an authority; only peer_names stops a client from acting as a member";
         let verdict = share_authority(client_ca, peer_ca).map(|is_shared| Verdict::fail_if(is_shared, why.to_owned()));
         checks.push((
             "2.7",
@@ -163,7 +167,7 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
         let hosts: Vec<_> = lines.into_iter().map(|(_, host)| host).collect();
         Verdict::fail_if(
             !hosts.is_empty(),
-            format!("once they are members, remove from `admitted`: {}", hosts.join(", ")),
+            format!("remove these hosts from the `admitted` file once they are members: {}", hosts.join(", ")),
         )
     });
     checks.push(("-", "no other host may join", admitted.unwrap_or_else(|error| Verdict::Unknown(error.to_string()))));

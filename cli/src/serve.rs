@@ -46,8 +46,8 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     Ok(Exit::Ok)
 }
 
-/// Calls `write` to change a data directory, for example to format it. If root does this in another user's directory,
-/// that user becomes the owner of the files, and a notice says so.
+/// Calls `write` to change a data directory, for example to format it. If this process runs as root and the directory
+/// belongs to another user, that user becomes the owner of the files, and a notice says so.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
@@ -63,8 +63,8 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     let listen = Listen { peer, client, http, etcd, metrics };
     file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
-    // Signal handlers are installed before startup, which can be slow. Without them, a member that is PID 1 of a
-    // container would ignore signals until it has started.
+    // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
+    // container would ignore signals until its startup is complete.
     let stopper = Arc::new(OnceLock::new());
     stop_on_signals(stopper.clone())?;
     if serve.until_eof {
@@ -98,7 +98,8 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
             warn_about_new_cluster(&file, id, &data);
         }
     } else if let Some(endpoint) = join_endpoint.filter(|_| Directory::is_joining(&data)) {
-        // The roster is fetched again, because this disk's log may not contain the members' current addresses yet.
+        // The roster (the list of members) is fetched again, because the log on this disk may not contain the members'
+        // current addresses yet.
         match member::roster_at(&endpoint, global.timeout) {
             Ok(roster) => file.add_members(id, &roster),
             Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
@@ -126,7 +127,7 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     exit_code_of(end, &file, &command)
 }
 
-/// The exit code of a member that has ended. If it has failed, returns the error, with a suggested command.
+/// The exit code of a member that has ended. If the member has failed, returns its error with a suggested command.
 fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
@@ -135,7 +136,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
             Ok(Exit::Ok)
         }
         End::Fenced(fault) => {
-            let mut error = CommandError::fenced(&fault);
+            let mut error = CommandError::from_fault(&fault);
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
@@ -146,7 +147,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
     }
 }
 
-/// Warns if all users can read the data directory. `ios init` creates it with stricter permissions.
+/// Warns if all users can read the data directory. A directory that `ios init` creates has stricter permissions.
 fn warn_if_readable_by_all(data: &Path) {
     if Directory::is_open_to_all(data) {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
@@ -203,11 +204,11 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
 
 /// Advice appended to the error about a plaintext port on a non-loopback address.
 fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
-    let waiver = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
+    let insecure_hint = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
     if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {
         return format!(
             "\nIn [tls], set both certificate and peer_certificate, and leave `clients` and `peers` at \"require\". \
-             While a running cluster switches to TLS, {waiver}"
+             While a running cluster switches to TLS, {insecure_hint}"
         );
     }
     let (ios, config) = (quoted(&program()), command.config.and_then(absolute_text).map(|path| quoted(&path)));
@@ -216,7 +217,8 @@ fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
     let config = config.unwrap_or_else(|| "ios.toml".to_owned());
     format!(
         "\nTo make certificates, run this once for the cluster, and copy the results to the other members:\
-         {write_config}\n  {ios} tls init --config {config} >> {config}\nOnly in a network that you trust: {waiver}"
+         {write_config}\n  {ios} tls init --config {config} >> {config}\n\
+         Only in a network that you trust: {insecure_hint}"
     )
 }
 
@@ -236,7 +238,7 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
         {
             Some(format!(
                 "\nIf a service runs this member, repeat the command with sudo.\nOnly if this user should run the \
-                 member, give it the data directory, as root:\n  {chown_command}"
+                 member, run this as root to make this user the owner of the data directory:\n  {chown_command}"
             ))
         }
         _ => None,

@@ -1,7 +1,7 @@
 //! The shell commands that start and stop a member.
 //!
-//! `ios dev` prints them. Each member also sends its own start and stop commands to its peers, so that `ios doctor` can
-//! print how to restart a member that is down.
+//! `ios dev` prints these commands. Each member also sends its own start and stop commands to its peers, so that
+//! `ios doctor` can print how to restart a member that is down.
 
 use crate::{
     config::{self, Listen},
@@ -52,7 +52,8 @@ impl ServeCommand<'_> {
         Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
     }
 
-    /// The command that starts this member again: by its service if it has one, so that it keeps its user and limits.
+    /// The command that restarts this member. If the member runs as a systemd service, the command uses `systemctl`, so
+    /// that the member keeps the service's user account and resource limits.
     pub fn start_text(&self) -> Option<String> {
         systemctl("restart").or_else(|| self.text())
     }
@@ -64,7 +65,8 @@ impl ServeCommand<'_> {
         format!("{} init --id {}{config} --data {}", quoted(&program()), self.id.0, path(self.data))
     }
 
-    /// Describes this process for the other members. `client` is the member's client address.
+    /// Describes for the other members where this process runs, and how to start and stop it. `client` is the member's
+    /// client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
         let launch = Launch {
             machine: machine(),
@@ -92,8 +94,9 @@ pub fn systemctl(action: &str) -> Option<String> {
 }
 
 /// Finds the systemd service that runs this member. `cgroups` is the text of `/proc/self/cgroup`. Returns the
-/// `systemctl` command and the unit's name. A terminal or a CI runner can be a service too. So a service counts only if
-/// this member is the service's main process, or if the unit's name contains the word `ios`.
+/// `systemctl` command and the unit's name. The member may also have been started from a terminal or a CI runner that
+/// is itself a service. So a service counts only if this member is the service's main process, or if the unit's name
+/// contains the word `ios`.
 fn service(cgroups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
     let (parent_path, unit) =
         cgroups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;

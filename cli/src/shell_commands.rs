@@ -25,11 +25,12 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// The absolute form of `path` as a string; `None` if that form cannot be determined or is not UTF-8.
 pub fn absolute_text(path: &Path) -> Option<String> {
     absolute(path).ok()?.to_str().map(str::to_owned)
 }
 
-/// `ios` if a shell finds this program under that name, otherwise its path.
+/// The word that runs this program in a shell: `ios` if `PATH` leads to this program, and otherwise its full path.
 pub fn program() -> String {
     let Ok(own_path) = env::current_exe() else { return "ios".to_owned() };
     let search_path = env::var_os("PATH").unwrap_or_default();

@@ -1,7 +1,8 @@
 //! Signal handling for all commands that run for a long time.
 //!
-//! A signal that was ignored when the program started stays ignored, also in child processes: `nohup` and
-//! background jobs (`&`) in a script rely on that. To keep this rule, every handler is installed through this module.
+//! A signal that was ignored when the program started stays ignored, in this process and in its children. Both `nohup`
+//! and a script's background jobs (`&`) rely on that. To enforce this rule, every handler is installed through this
+//! module.
 
 use crate::{exit::CommandError, output::notice};
 use signal_hook::{
@@ -48,7 +49,7 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
 }
 
 /// Whether a signal is meant to stop this program. SIGHUP counts only if the process started with a terminal. Without
-/// one, SIGHUP asks a service to reload, and a reload must not end a command that waits for a lock.
+/// a terminal, SIGHUP means "reload", and a reload must not end a command that waits for a lock.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -66,8 +67,8 @@ pub fn exit_with_signal(signal: i32) -> ! {
     process::exit(128 + signal)
 }
 
-/// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because the
-/// kernel delivers to PID 1 only the signals for which a handler is installed.
+/// Makes the process exit on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs a
+/// handler for this, because the kernel does not deliver a signal to PID 1 unless a handler is installed.
 pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_with_signal(signal)) } else { Ok(()) }
 }

@@ -50,7 +50,7 @@ const HEADING: [&str; 14] = [
     "SYNC P99",
     "VERSION",
 ];
-/// Number of columns that fit an 80-character terminal.
+/// Number of table columns that fit an 80-character terminal.
 const NARROW_COLUMN_COUNT: usize = 8;
 
 struct StatusReport<'a> {
@@ -186,8 +186,8 @@ mod tests {
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
         "#]]
         .assert_eq(&report.table(NARROW_COLUMN_COUNT));
-        // The table fits 80 columns even with the long addresses and large counters of a long-running cluster.
-        let aged_member = |id| {
+        // The table fits 80 characters even with the long addresses and large counters of a long-running cluster.
+        let long_running_member = |id| {
             let mut member = member(id, |report| {
                 report.status.view = View { round: 1234, node: NodeId(2) };
                 report.status.commit_index = Index(123_456_789);
@@ -196,7 +196,7 @@ mod tests {
             member.endpoint = format!("192.168.100.{}:7200", 100 + id);
             member
         };
-        let members = [aged_member(0), aged_member(1), aged_member(2)];
+        let members = [long_running_member(0), long_running_member(1), long_running_member(2)];
         let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMN_COUNT);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
         assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());

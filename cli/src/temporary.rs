@@ -11,7 +11,8 @@ use std::{
 /// The paths of all [`TemporaryPath`] values. `None` until the signal handlers are installed.
 static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 
-/// A path that is removed on drop or on a signal. Use it only in commands that do not handle signals themselves.
+/// A path that is removed on drop or on a signal. A command that needs to handle stop signals itself must do so
+/// through [`survive_reloads`].
 pub struct TemporaryPath(PathBuf);
 
 impl TemporaryPath {
@@ -56,9 +57,11 @@ fn remove(path: &Path) {
     }
 }
 
-/// For commands that run as a service: from now on, reload signals are ignored, and a stop signal calls `on_stop`,
-/// which must lead to [`remove_and_exit`]. Call this before creating the first [`TemporaryPath`].
+/// Installs the signal handlers of a command that runs as a system service. From now on, reload signals are ignored,
+/// and a stop signal calls `on_stop`. That callback must ensure that [`remove_and_exit`] is eventually called. Call
+/// this function before creating the first [`TemporaryPath`].
 pub fn survive_reloads(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
+    // Mark the handlers as installed, so that `TemporaryPath::create` does not install its own.
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;
     signals::stop_service_with(on_stop)

@@ -28,7 +28,7 @@ pub enum UsersCommand {
     /// Turn authentication on or off, or set the lifetime of tokens
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// Limit the bytes below a prefix
+    /// Limit the total size of the keys with a prefix
     #[command(subcommand)]
     Quota(QuotaCommand),
 }
@@ -100,13 +100,13 @@ pub enum RoleCommand {
         #[command(flatten)]
         keys: KeysArguments,
     },
-    /// Set the limits for each user of a role, and lift those that are left out
+    /// Set the limits that apply to each user of a role. An omitted limit is removed
     #[command(before_help = "Example:\n  ios role limit readers --requests 1000")]
     Limit(LimitArguments),
     /// Show the rights and limits of a role
     #[command(alias = "get", before_help = "Example:\n  ios role show readers")]
     Show(Name),
-    /// List the names of all roles, with the built-in ones
+    /// List the names of all roles, including the built-in roles
     #[command(before_help = "Example:\n  ios role list")]
     List,
 }
@@ -140,14 +140,14 @@ pub enum QuotaCommand {
     Set {
         /// The prefix. Its keys must not overlap with those of another quota
         prefix: String,
-        /// For keys and values, and 200 bytes of overhead for each key
+        /// The size limit. It counts keys, values, and 200 bytes of overhead for each key
         #[arg(value_parser = units::size)]
         size: u64,
     },
     /// Remove the quota of a prefix
     #[command(before_help = "Example:\n  ios quota delete billing/")]
     Delete {
-        /// As in `ios quota list`
+        /// The prefix, as shown by `ios quota list`
         prefix: String,
     },
     /// List the quotas, with the bytes in use
@@ -159,13 +159,13 @@ pub enum QuotaCommand {
 pub struct LimitArguments {
     /// The name of the user or role
     name: String,
-    /// Reads, writes and new watches a second, at each member
+    /// Maximum number of reads, writes and new watches per second, at each member
     #[arg(long, value_name = "N")]
     requests: Option<NonZeroU32>,
-    /// Open watches at each member
+    /// Maximum number of open watches at each member
     #[arg(long, value_name = "N")]
     watches: Option<NonZeroU32>,
-    /// Leases in the cluster
+    /// Maximum number of leases in the cluster
     #[arg(long, value_name = "N")]
     leases: Option<NonZeroU32>,
 }
@@ -180,13 +180,13 @@ pub struct Name {
 pub struct UserAndRole {
     /// The name of the user
     name: String,
-    /// A role that was added, or root, ios:operator, ios:backup or ios:monitor
+    /// A role from `ios role add`, or a built-in role: root, ios:operator, ios:backup or ios:monitor
     role: String,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct KeysArguments {
-    /// One key, or the first of several
+    /// A single key, the start of a range, or a prefix
     key: String,
     /// The end of a range that starts at KEY. The end itself is excluded
     #[arg(conflicts_with = "prefix")]
@@ -242,7 +242,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     Ok(Exit::Ok)
 }
 
-/// Whether authentication is enabled. A denial implies that it is.
+/// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
     let mut session = Session { global, connection: Connection::open(global)? };
     session.is_enabled().or_else(|error| if is_denial(&error.message) { Ok(true) } else { Err(error) })
@@ -290,11 +290,14 @@ impl Session<'_> {
         }
     }
 
-    /// Fails if a role named `name` exists without a user of that name. The role that `--prefix` added remains when its
-    /// user is deleted, and a new user with the same name must not inherit the rights of that role.
+    /// Fails if a role named `name` exists without a user of that name. `ios user add --prefix` creates a role with
+    /// the user's name, and that role remains when the user is deleted. A new user with the same name must not inherit
+    /// the rights of the old role.
     fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
         if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
-            let why = format!("not done: --prefix adds the role {name}, which exists; see `ios role delete --help`");
+            let why = format!(
+                "not done: --prefix would add the role {name}, which already exists; see `ios role delete --help`"
+            );
             return Err(CommandError::new(Exit::NotDone, why));
         }
         Ok(())
@@ -380,7 +383,7 @@ impl Session<'_> {
         self.change(AuthRequest::SetLimits { subject, name, limits })
     }
 
-    /// The limits in the syntax of `ios user limit`. Prints no line if no limit is set.
+    /// The limits of a user or role, in the syntax of `ios user limit`. Returns no line if no limit is set.
     fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
         let AuthReply::Limits(limits) = self.ask(AuthRequest::ShowLimits { subject, name })? else {
             return Err(unexpected());
@@ -403,6 +406,7 @@ impl Session<'_> {
         if let AuthReply::Names(names) = self.ask(request)? { Ok(names) } else { Err(unexpected()) }
     }
 
+    /// Sends a request that writes. If the cluster's level is too low for users, raises the level and tries again.
     fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
         match self.ask(request) {
             Err(error) if error.message.contains(NEEDS_UPGRADE) => {

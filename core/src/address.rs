@@ -43,7 +43,7 @@ impl Addresses {
 pub const ADDRESS_MAX: usize = 255 + 6;
 
 /// Whether `text` is short and printable ASCII, as a member's address must be. This is checked because addresses
-/// come from untrusted endpoints, and are shown to users.
+/// come from untrusted endpoints, and are shown to users. The syntax is checked only by [`check_address`].
 pub fn is_address(text: &str) -> bool {
     (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

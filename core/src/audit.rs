@@ -1,8 +1,8 @@
 //! An audit recomputes incrementally maintained counters and indexes, and compares the results with the stored values.
 //!
-//! A leaking counter has no visible effect until it reaches a limit, which may take weeks. An audit finds the
-//! leak at once. An audit takes time in proportion to the state, so it is meant for tests of a service or a driver:
-//! [`Node::audit`](crate::Node::audit), [`Service::audit`](crate::service::Service::audit).
+//! A counter that misses a decrement has no visible effect until it reaches a limit, which may take weeks. An audit
+//! finds such a leak at once. An audit takes time in proportion to the size of the state, so it is meant for tests of a
+//! service or a driver. See [`Node::audit`](crate::Node::audit) and [`Service::audit`](crate::service::Service::audit).
 
 use alloc::{format, string::String};
 use core::fmt;

@@ -7,14 +7,14 @@
 //!
 //! # Why it is safe
 //! - *One backup.* A restored member refuses every peer that was not restored from the same backup: see
-//!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
+//!   [`crate::journal::RestoreFormatter`]. A cluster bootstraps only once all of its initial members have connected. So
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start entry.* The formatted state depends on no clock. Wall-clock time enters only through the log, so all
-//!   members execute the same start entry, even after a crash. Several leaders might each propose one. The first in the
-//!   log takes effect, and the others do nothing.
+//!   members execute the same start entry, even after a crash. Several leaders might each propose a start entry. The
+//!   first of these entries in the log takes effect, and the others do nothing.
 //! - *No request before the start entry.* A leader proposes client requests only after it has executed a start entry,
-//!   and no member serves reads or watches until it has executed one. So no client sees a revision or id of the old
-//!   cluster as current.
+//!   and no member serves reads or watches until it has executed one. So no client is told that a revision or id of
+//!   the old cluster is the current one.
 //! - *No revision or id is issued twice.* A restored cluster starts counting at the Unix time in microseconds, and on
 //!   average issues fewer than one number per microsecond. So a later restore starts above all numbers issued so far.
 //!   This relies on the clock of the first leader.

@@ -13,8 +13,8 @@
 //!          02  session u64+u32                                           keep a session alive
 //!          03  session u64+u32                                           close a session
 //! ```
-//! Commands before the first caller record have the anonymous [caller](crate::caller). Requests of one connection
-//! arrive together, so they mostly share one caller record.
+//! A [caller](crate::caller) says who sent a command. Commands before the first caller record have the anonymous
+//! caller. Requests of one connection arrive together, so they mostly share one caller record.
 //!
 //! All integers are little-endian. A client batch without commands is a *tick*: it only advances log time. A *change*
 //! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::backup) cluster. Changes and
@@ -45,16 +45,17 @@ struct Content {
     bytes: Bytes,
 }
 
-/// A log time issued by a leader. [`crate::service::session::StampFilter`] decides whether this stamp advances the
-/// replicated log time.
+/// The timestamp that a leader gives to a batch. [`crate::service::session::StampFilter`] decides whether the stamp
+/// advances the replicated log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     pub time: Time,
     /// The view of the leader that issued the stamp.
     pub view: View,
-    /// The commit index of that leader when it began to issue log time.
+    /// The commit index of that leader when it began to stamp batches.
     pub base_index: Index,
-    /// The leader's wall clock, which may be wrong and may jump. Unknown below [`level::INSIGHT_LEVEL`].
+    /// The leader's wall clock, which may be wrong and may jump. It is unknown while the cluster's level is below
+    /// [`level::INSIGHT_LEVEL`].
     pub time_of_day: UnixTime,
 }
 
@@ -240,7 +241,7 @@ impl Batch {
         self.bytes()[0] == NOOP
     }
 
-    /// The log time of the batch; `None` for a no-op, a change and a start.
+    /// The stamp of the batch; `None` for a no-op, a change and a start.
     pub fn stamp(&self) -> Option<Stamp> {
         let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {

@@ -8,8 +8,9 @@
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
 //! ```
-//! The encoding of the anonymous caller is empty. The user field either holds just a name from a certificate, or starts
-//! with a tag for the kind of [`Principal`]. Tags are control characters, which names cannot contain.
+//! The encoding of the anonymous caller is empty. The user field has two forms: a bare name from a certificate, or a
+//! tag for the kind of [`Principal`] followed by that principal's data. The first byte tells the forms apart, because
+//! tags are control characters, which names cannot contain.
 
 use crate::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};
@@ -36,8 +37,8 @@ pub enum Principal<'a> {
     Nobody,
     /// The name in a verified certificate.
     Certified(&'a str),
-    /// A user authenticated by password or token. The service accepts the user only while the password still has this
-    /// `version`.
+    /// A user authenticated by password or token. `version` is the version of the user's password at the login. The
+    /// service no longer accepts this principal once the password has another version.
     LoggedIn { name: &'a str, version: u64 },
     /// The caller has presented a wrong password or token. This overrides a valid certificate.
     Rejected,
@@ -45,7 +46,8 @@ pub enum Principal<'a> {
     Member,
 }
 
-// The first byte of an encoded principal. `RELAYED` is a flag.
+// The tags that begin an encoded principal. `RELAYED` is a bit that is combined with another tag: see
+// `Caller::relayed`.
 const CERTIFIED: u8 = 1;
 const LOGGED_IN: u8 = 2;
 const REJECTED: u8 = 3;
@@ -100,8 +102,9 @@ impl Caller {
         Self::ANONYMOUS.as_member()
     }
 
-    /// This caller as [`Principal::Member`]. A member uses it for the requests that authenticate this caller. The
-    /// address is kept, so those requests count against the caller's fair share.
+    /// This caller as [`Principal::Member`]. A member uses the result for the internal requests with which it checks
+    /// this caller's password or token. The address is kept, so those requests count against the fair share of that
+    /// address.
     #[must_use]
     pub fn as_member(&self) -> Self {
         self.with_principal(&[&[MEMBER]])
@@ -127,7 +130,7 @@ impl Caller {
         if user.len() > Self::USER_MAX || user.contains(char::is_control) { Err(UserNameError) } else { Ok(()) }
     }
 
-    /// This caller, marked as relayed: its request is sent in a session that a member owns.
+    /// This caller, marked as relayed: a member's gateway sends the caller's request in a session that the member owns.
     #[must_use]
     pub(crate) fn relayed(&self) -> Self {
         match self.borrowed().kind() {
@@ -205,8 +208,7 @@ impl<'a> CallerRef<'a> {
         Some(xxh3_64_with_seed(names, xxh3_64_with_seed(ip, seed)))
     }
 
-    /// Whether this caller's request is sent in a session that a member owns, rather than in one that the caller's user
-    /// owns.
+    /// Whether this caller's request is sent in a member's session, rather than in a session of the caller's own user.
     pub(crate) fn is_in_session_of_member(self) -> bool {
         let (kind, _) = self.kind();
         kind == MEMBER || kind & RELAYED != 0
@@ -238,8 +240,9 @@ impl<'a> CallerRef<'a> {
         non_empty_str(self.parts()[2])
     }
 
-    /// The raw bytes of the IP address, the user's name and the program, without validation. The port is left out, so
-    /// the result is the same for all connections of one client.
+    /// The parts that identify this caller as the author of a change: the raw bytes of the IP address, the user's name
+    /// and the program, without validation. The port is left out, so the result is the same for all connections of one
+    /// client.
     #[inline]
     pub fn author_bytes(self) -> [&'a [u8]; 3] {
         let ([address, _, program], (kind, rest)) = (self.parts(), self.kind());

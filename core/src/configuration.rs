@@ -44,21 +44,22 @@ pub struct ConfigurationDraft {
     pub application: String,
 }
 
-/// A leader lease. A member that acknowledges a heartbeat makes no promise to another leader for `duration`, by the
-/// member's own clock. All members must use the same values, so this is not a local setting.
+/// The settings of leader leases. After a member has acknowledged a leader's heartbeat, the member promises no view of
+/// any other node for `duration`, by its own clock. All members must use the same values, so these are not
+/// local settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lease {
     /// How long the lease lasts, measured by the clock of the member that grants it.
     pub duration: Span,
-    /// The largest rate error of any member's clock, in parts per million. The correctness of reads relies on this
-    /// bound.
+    /// The largest clock drift of any member: how much faster or slower than real time its clock may run, in parts per
+    /// million. The correctness of reads relies on this bound.
     pub clock_error_ppm: u32,
 }
 
 impl Lease {
     /// The shortest and the longest duration.
     pub const DURATION_RANGE: (Span, Span) = (Span::millis(1), Span::secs(3600));
-    /// The largest rate error that can be configured: 10%.
+    /// The largest clock drift that can be configured: 10%.
     pub const CLOCK_ERROR_PPM_MAX: u32 = 100_000;
 
     fn is_within_bounds(&self) -> bool {
@@ -130,7 +131,7 @@ pub enum ConfigurationError {
     Lease(Lease),
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
     Application(usize),
-    /// A change has a [level] that this program does not support.
+    /// A change asks for a cluster [level] (a version of the log entries) that this program does not support.
     Level(u32),
     /// A change specifies a different application.
     OtherApplication,
@@ -251,8 +252,8 @@ impl Configuration {
         }
     }
 
-    /// Builds the configuration of `draft`, and checks that it is a permitted successor of `self`, after one or more
-    /// changes. If `disks` is empty, the voting disks stay the same.
+    /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
+    /// configuration. `disks` has the id of each member's disk, or is empty if all members keep their disks.
     pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
@@ -321,7 +322,7 @@ impl Configuration {
     /// The cluster's id: a hash of this initial configuration and of every initial member's disk nonce, in the members'
     /// order.
     pub fn cluster_id(&self, nonces: &[DiskNonce]) -> ClusterId {
-        assert!(nonces.len() == self.members().len(), "one nonce per first member");
+        assert!(nonces.len() == self.members().len(), "one nonce per initial member");
         let mut bytes = self.encode();
         for nonce in nonces {
             bytes.extend_from_slice(&nonce.0.to_le_bytes());
@@ -345,10 +346,10 @@ impl Configuration {
 pub struct Change {
     /// The number of the new configuration: the current epoch plus one.
     pub epoch: Epoch,
-    /// From the new epoch on, the cluster has at least this [level].
+    /// From the new epoch on, the cluster has at least this [level]. The level limits which entries the log may hold.
     pub level: u32,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in member order. Empty if the disks stay the same.
+    /// For each member, the id of the disk with which it votes, in member order. Empty if the disks stay the same.
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
@@ -394,7 +395,7 @@ mod tests {
             assert_eq!(lease.to_string(), text);
             let error = i128::from(lease.clock_error_ppm);
             let million = 1_000_000;
-            // The real time that passes while a clock with this rate error advances by `span`.
+            // The real time that passes while a clock with the drift `error` advances by `span`.
             let real_time = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
                 assert!(

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item of a turn may go over this limit.
 const QUANTUM_BYTES: isize = 4 << 10;
-/// The reserve on top of a limit is `limit / RESERVE_DIVISOR`.
+/// Beyond a limit, light users may still draw on a reserve of `limit / RESERVE_DIVISOR`. See [`has_room`].
 const RESERVE_DIVISOR: usize = 8;
 
 /// The unit of fairness: a user, or the IP address of an unauthenticated caller. See [`crate::CallerRef::tenant`].
@@ -31,10 +31,10 @@ impl Tenant {
     }
 }
 
-/// Whether a tenant may take more. It uses `tenant_usage`, and all tenants together use `total`. Always true while
-/// `total` is below `limit`. Beyond that, a reserve of `limit / 8` is open to any tenant whose usage is less than the
-/// remaining reserve. So one flooding tenant gets `limit`, a second gets half of the reserve, and light users are still
-/// admitted.
+/// Whether a tenant may take more of a resource. `tenant_usage` is the amount that this tenant holds, and `total` is
+/// the amount that all tenants hold together. The result is always true while `total` is below `limit`. Beyond that, a
+/// reserve of `limit / 8` is open to any tenant whose usage is less than the remaining reserve. So one flooding tenant
+/// gets `limit`, a second gets half of the reserve, and light users are still admitted.
 #[inline]
 pub fn has_room(tenant_usage: usize, total: usize, limit: usize) -> bool {
     total < limit || tenant_usage + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
@@ -97,8 +97,8 @@ pub struct TokenBuckets(BTreeMap<Tenant, Time>);
 
 impl TokenBuckets {
     /// Takes tokens from the tenant's bucket. Tokens are measured in time: `cost` is how long the bucket needs to
-    /// regain them. Fails if the bucket already needs longer than `burst` to become full. The error says how long the
-    /// tenant has to wait.
+    /// regain them. `burst` is the bucket's capacity: the call fails if the bucket already needs longer than `burst` to
+    /// become full. The error says how long the tenant has to wait.
     pub fn take(&mut self, now: Time, tenant: Tenant, cost: Span, burst: Span) -> Result<(), Span> {
         if !self.0.contains_key(&tenant) {
             // A full bucket needs no entry, so the map does not grow with tenants that have left.
@@ -114,17 +114,17 @@ impl TokenBuckets {
 }
 
 /// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant
-/// keep their order. If the only tenant in the queue has just been served, its turn counts as over: a second tenant
-/// that arrives then goes first.
+/// keep their order. If the only tenant in the queue has just been served, its turn counts as over. So if a second
+/// tenant arrives at that point, the second tenant is served first.
 ///
-/// Invariants: `turns` lists each lane's tenant exactly once, the first tenant in `turns` has credit, and no lane is
-/// empty.
+/// Each tenant with items has its own queue, called a *lane*. Invariants: `turns` lists each lane's tenant exactly
+/// once, the first tenant in `turns` has credit, and no lane is empty.
 #[derive(Clone, Debug)]
 pub struct FairQueue<T> {
     lanes: BTreeMap<Tenant, Lane<T>>,
     turns: VecDeque<Tenant>,
-    /// Whether a new lane may go ahead of the only existing lane. True if the last item to be dequeued left more items
-    /// in its lane, and no lane has been created since.
+    /// Whether a new lane may go ahead of the only existing lane. True if the lane that was served last still had items
+    /// afterwards, and no lane has been created since.
     may_overtake: bool,
     len: usize,
     bytes: usize,
@@ -132,11 +132,12 @@ pub struct FairQueue<T> {
     spare: VecDeque<(usize, T)>,
 }
 
-/// The items of one tenant, each with its bytes.
+/// The items of one tenant, each with its size in bytes.
 #[derive(Clone, Debug)]
 struct Lane<T> {
     items: VecDeque<(usize, T)>,
     bytes: usize,
+    /// The bytes that the tenant may still take in its turn. A negative credit is a debt that shortens later turns.
     credit: isize,
 }
 
@@ -166,14 +167,14 @@ impl<T> FairQueue<T> {
         self.bytes
     }
 
-    /// The number of a tenant's items, and their bytes.
+    /// The number of a tenant's items, and their total size in bytes.
     pub fn usage(&self, tenant: Tenant) -> (usize, usize) {
         self.lanes.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
     }
 
-    /// Estimates conservatively how many bytes leave the queue until a new item of `tenant` has left too, if nothing
-    /// else arrives.
-    pub fn bytes_through(&self, tenant: Tenant, item_bytes: usize) -> usize {
+    /// Suppose that `tenant` adds an item of `item_bytes`, and nothing else arrives. Returns a conservative estimate of
+    /// the bytes that will be dequeued up to and including that item.
+    pub fn bytes_until_dequeued(&self, tenant: Tenant, item_bytes: usize) -> usize {
         let tenants = self.lanes.len() + usize::from(!self.lanes.contains_key(&tenant));
         (self.usage(tenant).1 + item_bytes).saturating_mul(tenants).min(self.bytes + item_bytes)
     }
@@ -213,16 +214,18 @@ impl<T> FairQueue<T> {
 
     #[inline]
     pub fn push_back(&mut self, tenant: Tenant, bytes: usize, item: T) {
-        self.grow(tenant, bytes).push_back((bytes, item));
+        self.account_for_item(tenant, bytes).push_back((bytes, item));
     }
 
     /// Adds an item before the other items of its tenant.
     pub fn push_front(&mut self, tenant: Tenant, bytes: usize, item: T) {
-        self.grow(tenant, bytes).push_front((bytes, item));
+        self.account_for_item(tenant, bytes).push_front((bytes, item));
     }
 
+    /// Adds one item of `bytes` to the totals, and creates the tenant's lane if necessary. Returns the lane's items,
+    /// into which the caller must insert the new item.
     #[inline]
-    fn grow(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
+    fn account_for_item(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
         let lane = self.lanes.entry(tenant).or_insert_with(|| {
             if core::mem::take(&mut self.may_overtake) && self.turns.len() == 1 {
                 self.turns.push_front(tenant);
@@ -316,7 +319,7 @@ mod tests {
         let mut queue = FairQueue::default();
         (0..100).for_each(|number| queue.push_back(FLOOD, 1 << 16, (FLOOD, number)));
         (0..1000).for_each(|number| queue.push_back(OTHER, 1 << 10, (OTHER, number)));
-        assert_eq!(queue.bytes_through(Tenant(3), 10), 30);
+        assert_eq!(queue.bytes_until_dequeued(Tenant(3), 10), 30);
         let dequeued: Vec<_> = (0..650).filter_map(|_| queue.pop_front()).collect();
         let numbers = |tenant| dequeued.iter().filter(move |it| it.0 == tenant).map(|it| it.1);
         assert!(numbers(FLOOD).eq(0..10) && numbers(OTHER).eq(0..640));

@@ -1,4 +1,4 @@
-//! The configurations that a log determines, and the range of indexes that each one governs.
+//! The configurations that result from the changes in a log, and the range of indexes that each configuration governs.
 
 use crate::{
     address::Addresses,
@@ -9,8 +9,9 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// The configurations that a prefix of the log determines. The current configuration governs the prefix's last index.
-/// The next configuration is known too if the prefix contains the change that introduces it.
+/// The configurations that follow from the committed batches observed so far, which form a *prefix* of the log. The
+/// current configuration governs the prefix's last index. The next configuration is known too if the prefix contains
+/// the change that introduces it.
 ///
 /// The end of epoch e is set by the first change to epoch e + 1 that is committed in e. If that change is at index i,
 /// and e's window is W, then the last index of e is i + W - 1. Other changes in e have no effect.
@@ -26,13 +27,13 @@ pub struct EpochConfiguration {
     pub epoch: Epoch,
     /// The first index that this epoch governs.
     pub first: Index,
-    /// The [level] of the cluster.
+    /// The [level] of the cluster, which limits the kinds of entries that its log may hold.
     pub level: u32,
     pub configuration: Configuration,
-    /// The disk that votes for each member, in member order. Empty while the cluster's initial disks are still the
-    /// voters.
+    /// For each member, the disk with which that member votes, in the order of the members. Empty as long as all
+    /// members vote with the disks that the cluster was bootstrapped with.
     pub disks: Vec<DiskNonce>,
-    /// The addresses of each member, in member order. Empty until a change sets them.
+    /// The addresses of each member, in the order of the members. Empty until a change sets them.
     pub addresses: Vec<Addresses>,
 }
 
@@ -105,8 +106,8 @@ impl ConfigurationHistory {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
     }
 
-    /// The last index of `epoch`, if this prefix determines it. If `epoch` is older than the previous epoch, the
-    /// result is only an upper bound.
+    /// The last index of `epoch`, if this prefix determines it. If `epoch` is two or more epochs before the current
+    /// one, the result is only an upper bound.
     #[inline]
     pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
         let later_epoch = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
@@ -160,7 +161,8 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    /// The history of a log of `length` batches: no-ops, and window changes, each given as (index, epoch, window).
+    /// The history of a log of `length` batches. `changes` lists the batches that change the window, each as (index,
+    /// epoch, window). All other batches are no-ops.
     fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
         let draft = |window| ConfigurationDraft { window, ..Default::default() };
         let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_and_the_level_stay_until_a_change_names_others() {
+    fn disks_and_level_are_kept_until_a_change_sets_new_ones() {
         let mut history = history(&[], 4);
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
             let last = history.epoch_after(Index(u64::MAX - 1)).first.0 + 9 * epoch;

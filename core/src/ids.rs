@@ -1,10 +1,10 @@
-//! Identifiers: members, views, log indexes, sessions, disks. Each is a newtype, so that an index is never mistaken for
-//! a round. Each has one text form for traces, golden scripts and reports.
+//! Identifiers: members, views, log indexes, sessions, disks. Each is a newtype, so that one kind of number is never
+//! mistaken for another. Each has one text form for traces, golden scripts and reports.
 
 use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// The id of a member, from 0 to 63. A change of the configuration may assign the id to another disk.
+/// The id of a member, from 0 to 63. A configuration change may give the id to a new member with another disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct NodeId(pub u8);
@@ -147,8 +147,8 @@ impl Epoch {
 /// view, and it may become leader of that view only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
-    /// Increases with each election attempt. The upper bits are the epoch, so that every comparison of views compares
-    /// epochs first.
+    /// The ballot number, which increases with each election attempt. The upper bits are the epoch, so that every
+    /// comparison of views compares epochs first.
     pub round: u64,
     /// The only node that may lead this view.
     pub node: NodeId,
@@ -161,7 +161,7 @@ impl View {
     const ROUND_BITS: u32 = 44;
     /// The highest epoch that a view can encode.
     pub const EPOCH_MAX: Epoch = Epoch((1 << (u64::BITS - Self::ROUND_BITS)) - 1);
-    /// A peer's round, counted within its epoch, must not exceed this. No cluster reaches this limit, so a message with
+    /// The highest round within an epoch that is accepted from a peer. No cluster reaches this limit, so a message with
     /// a higher round is damaged or forged.
     pub const ROUND_MAX: u64 = 1 << 42;
 
@@ -264,8 +264,8 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it. In a restored cluster, an offset is added to the log index, so that
-    /// these indexes start at the restored cluster's first revision.
+    /// The index of the batch that registered it. In a cluster that was restored from a backup, this is the log index
+    /// plus an offset, so that the values start at the restored cluster's first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,
@@ -356,7 +356,7 @@ impl fmt::Debug for NodeSet {
     }
 }
 
-/// Identifies a request in its response.
+/// Identifies the request that a response answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum RequestKey {
     /// A number chosen by the client.

@@ -1,4 +1,4 @@
-//! Levels. A cluster's level limits which entries its log may hold, so that members can be upgraded one by one.
+//! Feature levels. A cluster's level limits which entries its log may hold, so that members can be upgraded one by one.
 //!
 //! | level | adds |
 //! | ---: | --- |
@@ -13,19 +13,20 @@
 //! each member can be downgraded.
 //!
 //! A new cluster has no older version to go back to, so it moves to level 4 at once, unless a member is known to run an
-//! older program. For that, its leader stamps the very first batch with the time of day, which is a feature of level 4.
-//! That batch raises the level of the state and of each data directory, without a configuration change.
+//! older program. To get there, its leader stamps the very first batch with the time of day, which is a feature of
+//! level 4. That batch raises the level of the replicated state and of each data directory, without a configuration
+//! change.
 //!
 //! # Why an older program does no harm
 //! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So the program never
 //!   gets past that entry, like a member that loses messages. Members that have the entry refuse links from that
 //!   program.
-//! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
-//!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
-//!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
-//! - *After a restore*, the cluster has the first level again, even if its backup has users. In that case, each
-//!   directory is marked before the state is written to it. An older program with an empty disk cannot read the state,
-//!   so it gets no vote.
+//! - *On disk*, an older program would mistake a record that it cannot read for damage. So the data directory is marked
+//!   with the entry's level before the entry reaches the disk, whether in a record or in a snapshot. Older programs
+//!   refuse a marked directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
+//! - *After a restore*, the cluster is at level 1 again, even if its backup has users, which need level 3. In that
+//!   case, each directory is marked before the restored state is written to it. An older program that starts with an
+//!   empty disk cannot read that state, so it never becomes a voter.
 //!
 //! Formats are stable. `core/tests/levels/` has a data directory of each level, which all later versions must open.
 

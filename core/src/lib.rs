@@ -2,7 +2,7 @@
 //!
 //! A [`Node`] processes one [`interface::Input`] at a time and returns the actions to perform as
 //! [`interface::Output`]s. It has no clock, no source of randomness and no I/O. The driver provides time, network and
-//! disk: the simulator provides simulated ones, the server real ones, and [`RamCluster`] keeps all of them in memory.
+//! disk. There are three drivers: the simulator, the server, and [`RamCluster`], which runs a whole cluster in memory.
 //! In this example, three nodes agree on a write to the key-value store:
 //!
 //! ```
@@ -19,7 +19,7 @@
 //! To write a driver, read [`RamCluster::feed`] and [`RamCluster::finish_turn`].
 //!
 //! This crate deliberately uses no threads, sockets, files, clocks or randomness of the operating system: `no_std` and
-//! the ban on `unsafe` keep them out. It also knows nothing about the replicated data, which belongs to a
+//! the ban on `unsafe` keep them out. The crate also knows nothing about the replicated data, which belongs to a
 //! [`service::Service`].
 #![no_std]
 #![forbid(unsafe_code)]

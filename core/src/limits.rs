@@ -2,7 +2,7 @@
 //!
 //! The defaults suit every deployment, so `ios.toml` has no setting for them. The limits are fields instead of
 //! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits,
-//! and so runs the code that continues, defers or refuses at each limit.
+//! so that it also runs the code that handles a reached limit by splitting, deferring or refusing work.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,36 +45,38 @@ limits! {
     /// Payload bytes in one answer to `Fetch`; the last entry may exceed the limit. The limit is small so that answers
     /// do not delay new commits on the same link. Catching up costs one round trip for each answer.
     FetchBytes fetch_bytes = 32 << 10;
-    /// Entries in one chunk of a promise, and in one request for omitted batches.
+    /// Entries in one chunk of a promise, and in one request for the batches that a promise has omitted.
     PromiseEntries promise_entries = 128;
     /// Payload bytes in one chunk of a promise. Large batches, and batches beyond this limit, are *omitted*: only their
     /// digests are sent. The limit is small because a promise is retransmitted on a timer.
     PromiseBytes promise_bytes = 4 << 10;
-    /// Payload bytes in one answer with omitted batches; the last batch may exceed the limit.
+    /// Payload bytes in one answer to a request for omitted batches; the last batch may exceed the limit.
     OmittedBytes omitted_bytes = 256 << 10;
     /// Proposals in one retransmission. The oldest proposals go first.
     ResendProposals resend_proposals = 16;
     /// The largest distance, in indexes, between a replica's last entry and a new batch that it stores. A replica that
     /// is further behind fetches the missing entries first.
     LogGapEntries log_gap_entries = 1 << 16;
-    /// Effects that wait for the disk. At this limit the replica accepts nothing more until the disk catches up, and
-    /// peers retry their requests.
+    /// Effects, such as messages, that are held back until a record is durable. At this limit the replica accepts
+    /// nothing more until the disk catches up, and peers retry their requests.
     WithheldEffects withheld_effects = 1 << 16;
     /// Unsynced bytes in the journal. Beyond this limit, the replica stops appending records that it can fetch again
-    /// later. It still accepts one window of proposals that may need its vote.
+    /// later. The replica still accepts one window of proposals that may need its vote.
     DiskBacklogBytes disk_backlog_bytes = 64 << 20;
     /// Log entries that are removed in one step.
     CompactEntries compact_entries = 4096;
     /// Unacknowledged heartbeat rounds that a leader tracks. Further rounds do not renew the leader's lease.
     LeaseRounds lease_rounds = 64;
-    /// Bytes of the commands that wait to be proposed. The limit on their number alone would not bound memory.
+    /// Bytes of the commands that wait to be proposed. A limit on the number of commands alone would not bound
+    /// memory.
     QueueBytes queue_bytes = 64 << 20;
-    /// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
+    /// Bytes of urgent commands, such as refreshes of leases, that one connection has queued. At this limit the
+    /// connection's further commands get no priority.
     UrgentBytes urgent_bytes = 16 << 10;
-    /// Reads of snapshot blocks in progress: one for every peer of the largest cluster.
+    /// Concurrent reads of snapshot blocks. The default allows one for every peer in the largest cluster.
     SnapshotReads snapshot_reads = 16;
-    /// Keys that a snapshot visits in one step. Keys created after the snapshot started are skipped, which also takes
-    /// time.
+    /// Keys that a snapshot visits in one step. Keys created after the snapshot started are skipped, but they count
+    /// too, because skipping takes time.
     SnapshotKeysPerStep snapshot_keys_per_step = 1024;
     /// Bytes of the reads that are ready to be answered. The reads of slow clients have their own limit of the same
     /// size. Further reads are refused.
@@ -88,14 +90,14 @@ limits! {
     WatchResponseBytes watch_response_bytes = 256 << 10;
     /// Bytes of events in one step.
     WatchBytesPerStep watch_bytes_per_step = 1 << 20;
-    /// Open sessions. Each takes about 4 KiB if its reply window is full of short replies. All members must have the
-    /// same value.
+    /// Open sessions. Each takes about 4 KiB if it caches the maximum number of replies and all of them are short.
+    /// This limit must be the same on all members.
     Sessions sessions = 1 << 16;
-    /// Bytes of the long replies that all sessions keep. All members must have the same value.
+    /// Bytes of the long replies that all sessions cache together. This limit must be the same on all members.
     CachedReplyBytes cached_reply_bytes = 64 << 20;
     /// Once the replies of one batch have this many bytes, the batch's remaining requests are refused without
     /// execution. Otherwise a batch whose requests read large values could need a thousand times its own size in
-    /// memory. All members must have the same value.
+    /// memory. This limit must be the same on all members.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
     /// Bytes of batches that the log holds in memory. Older, executed batches are read from the disk when needed.
     LogMemoryBytes log_memory_bytes = 64 << 20;

@@ -26,7 +26,7 @@ pub struct InForce {
     pub draft: ConfigurationDraft,
 }
 
-/// The values that were fixed when a cluster was bootstrapped. A new disk needs them to join.
+/// The values that were fixed when a cluster was bootstrapped. A new disk needs these values in order to join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BootstrapInfo {
     pub cluster: ClusterId,
@@ -39,20 +39,20 @@ pub struct BootstrapInfo {
 /// The configuration under which a node votes, with the disks known to that node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Roster {
-    /// The node that answers.
+    /// The node that reported this roster.
     pub node: NodeId,
     pub leader: Option<NodeId>,
     pub commit_index: Index,
     pub in_force: InForce,
-    /// The [level](crate::level) of the cluster.
+    /// The [level](crate::level) of the cluster, which determines the kinds of entries that its log may contain.
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
     /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
     pub learners: BTreeMap<NodeId, RosterDisk>,
-    /// The cluster's bootstrap information. A new disk needs it to join.
+    /// The cluster's bootstrap information, which a new disk needs in order to join.
     pub bootstrapped: Option<BootstrapInfo>,
-    /// The cluster's first configuration. A new disk needs it to join, too.
+    /// The cluster's first configuration, which a new disk also needs in order to join.
     pub genesis: ConfigurationDraft,
 }
 
@@ -104,7 +104,7 @@ pub struct Edit {
     /// For each of these ids, the learner takes over the vote of the current member.
     pub replace: NodeSet,
     pub remove: NodeSet,
-    /// The members that move, with their new addresses. Addresses that are left out stay the same.
+    /// The members whose addresses change, each with its new addresses. Addresses that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
     /// Raises the cluster to at least this [level](crate::level).
@@ -131,7 +131,7 @@ impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             EditError::NotBootstrapped => {
-                f.write_str("the cluster is not bootstrapped yet, which needs all of its members")
+                f.write_str("the cluster is not bootstrapped yet, and bootstrap needs all members")
             }
             EditError::NotAMember(id) => write!(f, "{id} is not a member"),
             EditError::NotJoined(id) => write!(
@@ -256,8 +256,8 @@ impl Roster {
             let disk = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
             disk.addresses = new_addresses.or(&disk.addresses);
         }
-        // Addresses for etcd clients are not compared: they might be local addresses, which are the same on every
-        // machine.
+        // No two members may share an address. This check skips the addresses for etcd clients: they might be local
+        // addresses, which are the same on every machine.
         let addresses_of =
             |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
         let has_new_addresses =
@@ -283,7 +283,8 @@ mod tests {
         RosterDisk { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
     }
 
-    /// Three voters, n0 to n2, and three learners: n1 at the voter's address, n2 at a new address, and n4.
+    /// A roster with three voters, n0 to n2, and three learners: n1, n2 and n4. Learner n1 has the same address as
+    /// voter n1, whereas learner n2 has a different address from voter n2.
     fn roster(quorum: &str) -> Roster {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
         let draft = ConfigurationDraft { members, quorum: quorum.parse().unwrap(), ..Default::default() };

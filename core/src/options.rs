@@ -1,5 +1,5 @@
 //! Local settings of one node: timing, batching, journal layout and limits. The members of a cluster may use different
-//! values, except in a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
+//! values, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
     configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses, message::Launch,
@@ -47,8 +47,8 @@ pub struct Options {
     pub thrifty: Thrifty,
     /// Which members run phase 2 on behalf of this node while it is the leader.
     pub delegate: Delegate,
-    /// What this node does with commands and leader reads while it follows a leader. Requests from clients in its own
-    /// process, such as HTTP requests, are always forwarded.
+    /// What this node does, as a follower, with requests that need the leader: commands and leader reads. Requests from
+    /// clients in its own process, such as HTTP requests, are always forwarded.
     pub participant: Participant,
     /// Whether this node serves quorum reads, which involve no leader.
     pub participant_read: bool,
@@ -62,13 +62,14 @@ pub struct Options {
     pub reads_max: usize,
     /// Approximate memory limit for all watches, in bytes. Further watches are refused.
     pub watch_memory: usize,
-    /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
-    /// `snapshot_growth` and `length` cause snapshots.
+    /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. If the value is
+    /// zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// A snapshot is also taken if either condition below holds. The value is in bytes. Zero turns both conditions off.
     /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. If
-    ///   the state exceeds 32 MiB, the log must also have grown by the state's size. So the log on disk and the work
-    ///   of a restart stay proportional to the state. The cost of snapshots stays proportional to the writes.
+    ///   the state exceeds 32 MiB, the log must also have grown by the state's size. As a result, the log on disk and
+    ///   the work of a restart stay proportional to the state, and the cost of snapshots stays proportional to the
+    ///   writes.
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
@@ -82,18 +83,18 @@ pub struct Options {
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
-    /// The highest cluster level that this node supports. With a value below the default, the node behaves like an
-    /// older version, and the cluster stays compatible with that version.
+    /// The highest cluster level (feature version) that this node supports. With a value below the default, the node
+    /// behaves like an older version, and the cluster stays compatible with that version.
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
     /// Bounds that no deployment needs to change.
     pub limits: Limits,
-    /// The addresses of the members, this one included. Once a configuration change specifies addresses, those take
-    /// precedence. The node does not use addresses itself: it only reports them to others.
+    /// The addresses of the members, this one included. Addresses that a configuration change specifies take
+    /// precedence over these. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
-    /// How this node was started. The driver may omit this information. Other members receive it, and show it to
-    /// operators.
+    /// How this node was started. The driver may omit this information. If it is present, other members receive it and
+    /// show it to operators.
     pub launch: Option<Box<Launch>>,
 }
 
@@ -274,7 +275,7 @@ impl Options {
             ),
             ("election_timeout", self.election_timeout <= Span::secs(3600), "must be at most an hour"),
             ("max_batch", (1..=1 << 20).contains(&self.max_batch), "must be from 1 to 1048576"),
-            ("max_batch_bytes", (1..=16 << 20).contains(&self.max_batch_bytes), "must be from 1 to 16 MiB"),
+            ("max_batch_bytes", (1..=16 << 20).contains(&self.max_batch_bytes), "must be from 1 byte to 16 MiB"),
             ("batch_interval", self.batch_interval < self.election_timeout, "must be below the election timeout"),
             ("delegate", self.delegate != Delegate::Rotate(0), "must be none, forwarder, or at least 1 member"),
             ("queue_max", self.queue_max >= 1, "must be at least 1"),
@@ -287,7 +288,7 @@ impl Options {
                 "must be from 64 bytes to 512 KiB",
             ),
             ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1 to 4"),
-            ("limits", self.limits.are_valid(), "must each be from 1 to its default"),
+            ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),
             (
@@ -313,9 +314,10 @@ impl Options {
         }
     }
 
-    /// The time between a leader's heartbeats. That is normally `heartbeat`. If the lease is so short that it would
-    /// lapse between two such heartbeats, the time is half the lease instead. A configuration change can introduce a
-    /// lease that is too short for the `heartbeat` of some members.
+    /// The time between a leader's heartbeats. That is normally `heartbeat`. If the leader's lease is so short that it
+    /// would lapse between two such heartbeats, the time is half the lease instead. [`Options::check_for`] rejects such
+    /// a `heartbeat`, but a later configuration change can still introduce a lease that is too short for the
+    /// `heartbeat` of some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
         let short_lease =
             configuration.lease().map(|lease| lease.safe_duration()).filter(|lease| *lease <= self.heartbeat);

@@ -41,10 +41,11 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub network: VecDeque<Envelope>,
     /// The links that drop all messages, as directed pairs (from, to).
     pub cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Whether a `Hello` waits in `network` like other messages. If not, it is delivered immediately.
+    /// Whether a `Hello`, the first message on a link, waits in `network` like other messages. If not, it is delivered
+    /// immediately.
     pub queues_hellos: bool,
-    /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join it. A *turn* is one iteration
-    /// of a driver's loop.
+    /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join the same turn. A *turn* is
+    /// one iteration of a driver's loop: it feeds the inputs that are ready, and ends with `Input::Wake`.
     pub defers_end_of_turn: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
@@ -154,7 +155,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Clients.
 
-    /// Executes a write in a new session, and returns the service's reply. Panics if it is refused or not answered.
+    /// Executes a write in a new session, and returns the service's reply. Panics if the write is refused or not
+    /// answered.
     pub fn write(&mut self, id: NodeId, payload: Bytes) -> Bytes {
         let (session, sequence, acked) = (self.register(id), Sequence(1), Sequence(0));
         let write = Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload };
@@ -164,7 +166,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Opens a session. Panics if that is refused or not answered.
+    /// Opens a session. Panics if the request is refused or not answered.
     pub fn register(&mut self, id: NodeId) -> SessionId {
         match self.request(id, ClientRequest::new(1, Body::Register)) {
             Some(ClientResponse::Registered { session, .. }) => session,
@@ -254,8 +256,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.run_while(until, ids, |_| true);
     }
 
-    /// Fires the timers of `ids` in time order, up to `until`. Before each timer it calls `should_continue`, which may
-    /// act on the cluster or end the run.
+    /// Fires the timers of `ids` in time order, up to `until`. Before each timer, this method calls `should_continue`,
+    /// which may act on the cluster or end the run.
     fn run_while(&mut self, until: Time, ids: NodeSet, mut should_continue: impl FnMut(&mut Self) -> bool) {
         let mut steps = 0;
         while should_continue(self) {
@@ -270,7 +272,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Advances the time to the next deadline of a node, and wakes it. Returns false if the node has no deadline.
+    /// Advances the time to a node's next deadline, and wakes the node. Returns false if the node has no deadline.
     pub fn wake(&mut self, id: NodeId) -> bool {
         let Some((time, _)) = self.node(id).and_then(Node::deadline) else { return false };
         self.now = self.now.max(time);

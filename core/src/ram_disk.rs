@@ -1,5 +1,5 @@
-//! A disk in memory that performs every operation instantly, for examples, benchmarks, and the tests of programs that
-//! embed Ios. It injects no faults; the simulator has its own disk.
+//! An in-memory disk that performs every operation instantly. It is meant for examples, benchmarks, and the tests of
+//! programs that embed Ios. It injects no faults; the simulator has its own disk.
 
 use crate::interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 use alloc::{collections::BTreeMap, vec, vec::Vec};

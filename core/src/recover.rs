@@ -1,23 +1,23 @@
 //! Rebuilds the state of a cluster that has lost its quorum permanently, from the surviving disks.
 //!
-//! The members that own the disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
-//! each disk is read as if its member were starting, and each index is decided by the rules that a candidate uses in
-//! phase 1 ([`choice`](crate::replica::choice)), except the rule for disks that ignore syncs. The result is a state
-//! like that of a backup. That state bootstraps a new cluster ([`backup`](crate::backup)).
+//! The members that own the disks are stopped, and the disks are sealed: marked so that no member can start from them
+//! ([`journal::seal`](crate::journal::seal)). Then each disk is read as if its member were starting, and each index is
+//! decided by the rules that a candidate uses in phase 1 ([`choice`](crate::replica::choice)), except the rule for
+//! disks that ignore syncs. The result is a state like that of a backup. That state bootstraps a new cluster
+//! ([`backup`](crate::backup)).
 //!
 //! # Why nothing acknowledged is lost
 //! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the members
 //! without a sealed disk cannot form a phase 2 quorum. Then each phase 2 quorum includes a sealed disk. So recovery
 //! finds everything that was ever chosen, and the rest of the old cluster chooses nothing more, even if it still runs.
 //!
-//! That holds for each epoch in turn. The next epoch begins only when all entries of the current epoch are chosen, and
-//! recovery then finds those entries too. From there on, the quorums of the next configuration apply. A disk that has
-//! not entered that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the
-//! epoch counts.
+//! This argument holds for each epoch in turn. The next epoch begins only when all entries of the current epoch are
+//! chosen, and recovery then finds those entries too. After those entries, the quorums of the next epoch apply. A
+//! sealed disk that has not entered the next epoch has accepted nothing in that epoch, and never will. If a member has
+//! had several disks, only the disk that votes in an epoch counts for that epoch.
 //!
-//! This is also why sealing comes first. A disk that is read before it is sealed could accept a batch in between, and
-//! that batch would be missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
-//! read.
+//! A disk must be sealed before it is read. Otherwise it could accept a batch after the read, and that batch would be
+//! missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was read.
 //!
 //! # When acknowledged writes can be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
@@ -42,8 +42,8 @@ use crate::{
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::fmt;
 
-/// The rule that tolerates disks that ignore syncs needs a phase 1 quorum. The surviving disks might not contain one,
-/// so recovery assumes that no disk has ignored a sync.
+/// Recovery assumes that no disk has ignored a sync. Tolerating such a disk would require reports from a phase 1
+/// quorum, and the surviving disks might not form one.
 const REQUIRED_REPORTS: RequiredReports = RequiredReports::OneOfEachPhase2Quorum;
 
 /// The content of one disk whose member is stopped.
@@ -120,7 +120,7 @@ impl fmt::Display for RecoveryError {
                 write!(f, "the disk of {node} belongs to a different cluster than the first disk")
             }
             RecoveryError::DuplicateDisk(node) => {
-                write!(f, "two directories are copies of one disk of {node}: leave out the one that was not used last")
+                write!(f, "two directories are copies of one disk of {node}: pass only the most recently used one")
             }
             RecoveryError::NotSealed(node) => write!(
                 f,
@@ -299,8 +299,8 @@ fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     later_entries.map(|(_, entry)| view(entry)).max() > highest_view_at_index
 }
 
-/// Whether some disk holds the batch with `digest` at `index`, and no disk has lost the payload of a different batch
-/// there.
+/// Whether some disk holds the batch with `digest` at `index`, and no disk has a record of a different batch at
+/// `index` whose payload is lost.
 fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
     let entries: Vec<_> = answers.values().filter_map(|answer| answer.entries.get(&index)).collect();
     let has_batch =

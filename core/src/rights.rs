@@ -4,7 +4,8 @@
 use core::{fmt, num::NonZeroU32};
 use serde::{Deserialize, Serialize};
 
-/// The audit log's name for a request that is refused because of its caller or session, not because of its payload.
+/// The text with which the audit log describes a denied request, if the denial concerns the request's caller or session
+/// rather than its payload.
 pub(crate) const USE_OF_SESSION: &str = "use of a session";
 
 /// A right that does not depend on keys.
@@ -28,6 +29,7 @@ pub enum Action<'a> {
     /// A read or a write.
     Request(&'a [u8]),
     Watch(&'a [u8]),
+    /// An action that does not depend on keys, and needs this right.
     Use(Right),
 }
 
@@ -52,7 +54,7 @@ impl fmt::Display for Denial {
     }
 }
 
-/// Whether authentication is enabled, and the auth revision.
+/// Whether authentication is enabled, and the revision number of the users and roles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AuthStatus {
     pub is_enabled: bool,
@@ -63,12 +65,12 @@ pub struct AuthStatus {
 /// The limits that an administrator has set for a user. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UserLimits {
-    /// Reads, writes and new watches at each member. Refreshes of leases and sessions have a separate allowance. Only
-    /// the refreshes beyond that allowance count against this limit.
+    /// The maximum rate of reads, writes and new watches together, counted separately at each member. Refreshes of
+    /// leases and sessions have their own allowance. Only the refreshes beyond that allowance count against this limit.
     pub requests_per_second: Option<NonZeroU32>,
-    /// Open watches at each member.
+    /// The maximum number of open watches at each member.
     pub watches: Option<NonZeroU32>,
-    /// Leases in the cluster. Unlike the other limits, this one is enforced by the service.
+    /// The maximum number of leases in the whole cluster. Unlike the other limits, it is enforced by the service.
     pub leases: Option<NonZeroU32>,
 }
 

@@ -1,23 +1,25 @@
 //! Flow control in bytes: a send window that adapts to the measured rate of a bottleneck.
 //!
-//! The sender reports each transmission (a *flight*) and its acknowledgement. From the delay between the two, the send
-//! window estimates how many bytes in flight keep the bottleneck busy and its queue short, as BBR does for TCP. It does
-//! not know what the bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
+//! The sender reports each transmission (a *flight*) and its acknowledgement. The delay between the two is a *sample*.
+//! From the samples, the send window estimates how many bytes in flight keep the bottleneck busy and its queue short,
+//! as BBR does for TCP. The send window does not know what the bottleneck is, so the same code serves a link, a
+//! follower, and the whole path of a commit.
 //!
 //! - The *rate* is the number of bytes that were in flight, divided by the delay until the last of them was
 //!   acknowledged. A sender that uses less than half of the send window does not load the bottleneck, so its samples
-//!   can only raise the rate. But a sample whose delay exceeds the permitted delay (see below) may also lower it.
+//!   can lower the rate only if their delay exceeds the permitted delay (see below).
 //! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the *permitted delay*: the
 //!   base delay plus the target queueing delay. Because a write might just miss a group commit, the permitted delay
 //!   includes the base delay a second time; this extra part is at most two target delays.
 //! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
 //!   at any rate.
-//! - The base delay expires at the end of each *period*. The send window then shrinks to [`WINDOW_MIN`] for one round
-//!   trip, so that the next sample sees an empty queue. Periods are aligned to the clock, so all send windows of a
-//!   member drain together.
-//! - When both directions of a link are busy, they *share* one round trip. Both send windows then permit the same
-//!   delay, because the one with the larger delay would starve the other. The base delay of a shared round trip does
-//!   not expire, because a new sample would include the other direction's queue.
+//! - The base delay expires at the end of each *period* of a few election timeouts. The send window then shrinks to
+//!   [`WINDOW_MIN`] for one round trip, so that the next sample sees an empty queue. Periods are aligned to the clock,
+//!   so all send windows of a member drain together.
+//! - When both directions of a link are busy, the acknowledgements of each direction wait in the queue of the other:
+//!   the two *share* one round trip. Both send windows then permit the same delay, because otherwise the one with the
+//!   larger delay would starve the other. The base delay of a shared round trip does not expire, because a new sample
+//!   would include the other direction's queue.
 //! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
 //!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
 //!   where other users can overtake it.
@@ -43,8 +45,8 @@ const RATE_GROWTH_DIVISOR: u64 = 4;
 const SHARED_DELAY_FACTOR: u64 = 4;
 /// A short send window permits only the target delay divided by this number.
 const SHORT_DELAY_DIVISOR: u64 = 32;
-/// A send window is not shortened below this many bytes. The jitter of a disk may exceed the short delay, and would
-/// otherwise shrink the send window to nothing.
+/// A send window is not shortened below this many bytes. The jitter of a disk may exceed the delay that a short send
+/// window permits, and would otherwise shrink the send window to nothing.
 const SHORT_WINDOW_MIN: u64 = 64 << 10;
 const NANOS_PER_SECOND: u64 = Span::secs(1).0;
 
@@ -58,12 +60,14 @@ pub(crate) struct SendWindow {
     limit_max: u64,
     /// The current send window in bytes.
     limit: u64,
-    /// Bytes per second; zero before the first sample.
+    /// The rate from which the send window is derived, in bytes per second; zero before the first sample.
     rate: u64,
-    /// The bottleneck's rate in bytes per second, from the last flight that saturated the bottleneck; `None` before the
-    /// first such flight. Other flights may only raise the rate. The rate rises in small steps, because admission
-    /// control estimates the queueing delay from it, and one sample can be several times too high. That happens if the
-    /// bytes ahead of a flight were almost through the bottleneck when the flight was sent.
+    /// The estimated bandwidth of the bottleneck in bytes per second; `None` until a flight saturates the bottleneck.
+    /// Admission control computes the queueing delay from this estimate.
+    ///
+    /// Only a flight that saturates the bottleneck can lower the estimate. Any flight can raise the estimate, but only
+    /// by a small step, because a single sample can be several times too high. A sample is too high if the bytes ahead
+    /// of the flight had almost passed the bottleneck when the flight was sent.
     bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
@@ -262,7 +266,7 @@ mod tests {
             Self { window, now: Time::ZERO, idle_at: Time::ZERO, flights: VecDeque::new(), sent: 0 }
         }
 
-        /// Runs for four seconds. Returns the percentage of the rate that was used, and the longest delay.
+        /// Runs for four seconds. Returns the bottleneck's utilization in percent, and the longest delay.
         fn run(&mut self, rate: u64, base: Span) -> (u64, Span) {
             const BYTES: u64 = 2 << 10;
             let (end, mut moved, mut longest) = (self.now + Span::secs(4), 0, Span::ZERO);

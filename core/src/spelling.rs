@@ -1,22 +1,23 @@
 //! Suggests a correction for a misspelt word, for errors that end in "did you mean ...?".
 //!
-//! This module is in `iosdb-core` because the simulator's scenario files and the configuration files of `ios` both need
-//! it, and this crate is their only common dependency.
+//! This module is in `iosdb-core` because two parsers need it: the simulator's parser for scenarios, and the parser of
+//! `ios` for configuration files. This crate is a dependency of both.
 
 use alloc::{vec, vec::Vec};
 
 /// Only this many characters of a word are compared, so that the cost is bounded for any input.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// The known name that is most similar to `word`, ignoring case. `None` if every name differs in more than a third of
-/// the word's letters. One wrong letter is always tolerated.
+/// The known name that is most similar to `word`, ignoring case. `None` if no name is close enough: the edit distance
+/// may be at most a third of the word's length, or 1 for a short word.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let distance_max = (word.chars().count() / 3).max(1);
     let distances = known.into_iter().map(|name| (edit_distance(word, name), name));
     distances.filter(|(distance, _)| *distance <= distance_max).min().map(|(_, name)| name)
 }
 
-/// The number of edits between two words: insert, delete or change a letter, or swap two neighbours.
+/// The number of edits that turn one word into the other. An edit inserts, deletes or changes a letter, or swaps two
+/// adjacent letters.
 fn edit_distance(a: &str, b: &str) -> usize {
     let [a, b] =
         [a, b].map(|word| word.chars().flat_map(char::to_lowercase).take(COMPARED_CHARS_MAX).collect::<Vec<_>>());

@@ -1,8 +1,8 @@
-//! The text form of inputs, outputs, messages and disk operations. Simulator traces, golden scripts and logs all print
-//! it, so a line from one of them can be searched for in the others.
+//! The text form of inputs, outputs, messages and disk operations. Simulator traces, golden scripts and logs all use
+//! this form, so you can take a line from a log, for example, and search for it in a trace.
 //!
-//! A line starts with the variant's name. Common fields (view, index, digest) follow by position, all others as
-//! `key=value`, and a flag is a word that is present or absent. For a payload, only the length is printed.
+//! A line starts with the variant's name. The common fields (view, index, digest) follow as bare values. Other fields
+//! are printed as `key=value`. A flag is a word that appears only if it is set. Of a payload, only the length is shown.
 
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet},

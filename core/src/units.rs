@@ -37,7 +37,7 @@ const SIZE_UNITS: [Unit; 9] = [
     (&["TiB", "Ti"], 1 << 40),
 ];
 
-/// The error for text that is not a duration, or not a size.
+/// Why a text cannot be parsed as a duration or as a size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UnitError {
     NotDuration,
@@ -77,8 +77,9 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
     }
 }
 
-/// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. Commands use
-/// this form. Settings require a unit, because in etcd's settings a number without a unit means milliseconds.
+/// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. Commands are
+/// parsed with this function. Settings are not: they require a unit, because in etcd's settings a number without a unit
+/// means milliseconds.
 pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
     match Decimal::parse_prefix(text.trim()) {
         Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),

@@ -69,14 +69,14 @@ pub struct ParseTimeError;
 
 impl fmt::Display for ParseTimeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a time has a date and a zone, such as 2026-12-28T11:40Z or 2026-12-28T12:40:05+01:00")
+        f.write_str("a time needs a date and a time zone, as in 2026-12-28T11:40Z or 2026-12-28T12:40:05+01:00")
     }
 }
 
 impl core::error::Error for ParseTimeError {}
 
-/// RFC 3339, with optional seconds. The zone is required: if the parser guessed it wrongly, a revert to that time would
-/// be off by hours.
+/// RFC 3339, with optional seconds. The zone is required: if the parser guessed the zone wrongly, reverting keys to the
+/// parsed time would miss the intended time by hours.
 impl FromStr for UnixTime {
     type Err = ParseTimeError;
 

@@ -1,4 +1,4 @@
-//! Writes the samples of every target to its corpus directory and leaves other files there unchanged.
+//! Writes the sample inputs of each fuzz target to that target's corpus directory. Other files there stay unchanged.
 //!
 //! `cargo run -p fuzz --example corpus [DIRECTORY]`. The default directory is `fuzz/corpus`.
 

@@ -1,4 +1,4 @@
-//! Real nodes, each on a [`Directory`].
+//! A cluster of real nodes, each of which uses an in-memory [`Directory`] as its disk.
 
 use crate::directory::Directory;
 use iosdb_core::{
@@ -11,7 +11,8 @@ use std::fmt::Debug;
 
 pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 
-/// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.
+/// The configuration of a member. Snapshots are frequent, and journal segments are so small that a few dozen records
+/// fill one.
 pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
     let draft = ConfigurationDraft {
         members: (0..member_count).map(NodeId).collect(),
@@ -41,8 +42,8 @@ pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     }
 }
 
-/// The messages that nodes have sent. The observer also asserts that each message and each client reply fits a frame
-/// and survives encoding and decoding.
+/// An observer that collects the messages that nodes send. It also asserts that each message and each client reply
+/// fits into a frame and survives encoding and decoding.
 #[derive(Clone, Debug, Default)]
 pub struct SentMessages(pub Vec<Envelope>);
 

@@ -1,6 +1,6 @@
 //! Fuzzes a running node with messages from peers and clients, in any order and with any contents.
 //!
-//! The first byte of an input selects the node, the rest is a list of steps:
+//! The first byte of an input selects the node. The rest is a list of steps:
 //!
 //! ```text
 //! role u8              even: the leader of three members; odd: a follower
@@ -78,8 +78,8 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
 struct Fixture {
     cluster: Cluster,
     session: SessionId,
-    /// Two copies of the cluster, one with only the leader and one with only the follower. Each fuzz run clones one of
-    /// them.
+    /// Two copies of the cluster: only the leader runs in the first, and only `FOLLOWER` in the second. Each fuzz run
+    /// clones one of the copies.
     single_node_clusters: [Cluster; 2],
 }
 
@@ -134,7 +134,8 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
                 cluster.settle();
             }
             cluster.cuts.clear();
-            // Drops the messages sent while the follower was partitioned. Otherwise they would fill the sample.
+            // Forgets the messages recorded while the follower was partitioned. Otherwise they would use up the
+            // sample's limit of messages.
             cluster.observer.0.clear();
             cluster.run_for(cluster.options.heartbeat.times(10));
         })
@@ -279,19 +280,19 @@ mod tests {
     /// Replaces each number in the sample messages with boundary values, such as 0, 1 and `u64::MAX`.
     #[test]
     fn boundary_values_in_messages_never_panic() {
-        let edges = [0, 1, 63, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX - 1, u64::MAX];
+        let boundary_values = [0, 1, 63, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX - 1, u64::MAX];
         let mut decoded = 0;
         for (role, step, frame) in frames() {
             let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
-            for (offset, edge) in (0..header_len).flat_map(|offset| edges.map(|edge| (offset, edge))) {
-                let Some(changed) = with_number(&frame, offset, edge) else { continue };
+            for (offset, value) in (0..header_len).flat_map(|offset| boundary_values.map(|value| (offset, value))) {
+                let Some(changed) = with_number(&frame, offset, value) else { continue };
                 let repaired = with_checksums::<PeerMessage>(&changed);
                 decoded += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
                 let wait = vec![0xe0; 4];
                 let input = [&[role, step], changed.as_slice(), &wait, &[step], &frame, &wait].concat();
                 let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
                 let result = std::panic::catch_unwind(|| conversation(&input));
-                assert!(result.is_ok(), "{edge} at {offset} of {frame:02x?}: {hex}");
+                assert!(result.is_ok(), "{value} at {offset} of {frame:02x?}: {hex}");
             }
         }
         assert!(decoded > 1000, "only {decoded} mutated messages decode");

@@ -1,6 +1,6 @@
 //! A data directory in memory, and the compact format in which a fuzzer's input describes one.
 //!
-//! The files consist mostly of zeros. So an input does not hold them in full, but lists the steps that build them:
+//! The files consist mostly of zeros. So an input does not hold the full files, but lists the steps that build them:
 //!
 //! ```text
 //! 00  file u8  size u32                 creates or replaces a file, filled with zeros
@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, ops::Range};
 const FILE_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of files in an input, to bound the cost of processing the input.
 const FILES_MAX: usize = 8;
-/// The encoder starts a new run of bytes after this many consecutive zeros.
+/// The encoder ends a write step if at least this many consecutive zeros follow.
 const ZERO_GAP_MIN: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -173,7 +173,9 @@ fn file_number(id: FileId) -> u8 {
     match id {
         FileId::Identity => 0,
         FileId::Segment(number) => u8::try_from(number).expect("samples have few segments"),
-        FileId::Snapshot(index) => FIRST_SNAPSHOT_NUMBER + u8::try_from(index).expect("samples have early snapshots"),
+        FileId::Snapshot(index) => {
+            FIRST_SNAPSHOT_NUMBER + u8::try_from(index).expect("the snapshots in samples have low indexes")
+        }
     }
 }
 
@@ -189,6 +191,7 @@ fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
     runs
 }
 
+/// A reader for the part of an input that is not decoded yet.
 struct Steps<'a> {
     rest: &'a [u8],
 }

@@ -49,7 +49,8 @@ pub fn etcd_connection(bytes: &[u8]) {
     panic!("the gateway never becomes idle");
 }
 
-/// Imitates the node's response to a registration, a write, or a leader or stale read. Other requests get no response.
+/// Imitates the node's response to a session registration, a write, or a read in the mode `Leader` or `Stale`. Other
+/// requests get no response.
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
@@ -139,7 +140,7 @@ fn post(path: &str, body: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// Sample inputs with their names. Each is the bytes of one HTTP/1.1 connection with valid requests.
+/// Sample inputs with their names. Each input holds valid requests, as sent on one HTTP/1.1 connection.
 fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     let put = post("/v3/kv/put", r#"{"key": "YQ==", "value": "YQ==", "prevKv": true}"#);
     let range = post("/v3/kv/range", r#"{"key": "YQ==", "range_end": "AA==", "limit": "1", "unknown": [null]}"#);
@@ -157,7 +158,7 @@ fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Sample inputs with their names. Each is the bytes of one connection with valid gRPC or HTTP/1.1 requests.
+/// Sample inputs with their names. Each input holds valid gRPC or HTTP/1.1 requests, as sent on one connection.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let key = || Bytes::from_static(b"a");
     let put = || PutRequest { key: key(), value: key(), prev_kv: true, ..Default::default() };

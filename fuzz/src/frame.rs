@@ -18,10 +18,11 @@ use std::fmt::Debug;
 /// Checks bytes received from a peer.
 pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
-    // The input is read in two ways: as control messages, and wrapped in a piece of bulk data.
-    let frames = with_checksums::<PeerMessage>(bytes);
-    let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_ack: true, has_backlog: false };
-    for stream in [bytes, &[&piece.head()[..], &frames, &frames].concat()] {
+    // A link between peers carries plain frames, and bulk data that is cut into pieces. So the link reader gets two
+    // streams: the raw input, and a piece header followed by two repaired copies of the input's first frame.
+    let frame = with_checksums::<PeerMessage>(bytes);
+    let piece = Piece { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
+    for stream in [bytes, &[&piece.head()[..], &frame, &frame].concat()] {
         let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
         assert_eq!(read_link([stream]), read_link(stream.chunks(part_len)), "cut into parts of {part_len} bytes");
     }
@@ -116,7 +117,7 @@ fn batch() -> Batch {
     builder.finish(Stamp::without_leader(Time(7)))
 }
 
-/// One frame of each shape that a peer sends, and an input with two frames.
+/// Sample inputs from peers: single frames with messages of different shapes, and one input with two frames.
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let nonces = vec![DiskNonce(1), DiskNonce(u128::MAX)];
     let hello = Hello {

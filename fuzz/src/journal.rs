@@ -22,6 +22,7 @@ pub fn journal_image(bytes: &[u8]) {
     for (_, bytes) in repaired.contents() {
         repair_checksums(bytes);
     }
+    // `Seal` is the journal's rule for when a record counts as durable. The length of the input selects the rule.
     let seal = if bytes.len().is_multiple_of(2) { Seal::Lazy } else { Seal::Eager };
     if repaired != original {
         check(repaired, seal);
@@ -89,7 +90,7 @@ fn check_recovered(recovered: &Recovered) {
     assert!(pairs.into_iter().all(|pair| pair[0].index < pair[1].index), "one entry per index, in order");
     for entry in &recovered.entries {
         assert!(entry.accepted.is_some() || entry.unknown.is_some(), "an empty entry at {}", entry.index);
-        assert!(recovered.loss || entry.certain, "uncertain at {} although nothing is lost", entry.index);
+        assert!(recovered.loss || entry.certain, "entry {} is uncertain although nothing is lost", entry.index);
     }
 }
 
@@ -230,13 +231,13 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let sparse = run_incarnation(first.clone(), |opened| {
         opened.append(Record::Accepted { view: VIEW, index: Index(1 << 40), batch: batch(1) });
     });
-    let promised = run_incarnation(first.clone(), |opened| {
+    let impossible_promise = run_incarnation(first.clone(), |opened| {
         opened.journal.promise(View { round: 3 * View::ROUND_MAX, node: NodeId(0) });
         opened.accept(6);
     });
     let mut corrupted = second.clone();
     for (_, bytes) in corrupted.contents() {
-        // Damages the last payload of each segment, but not the record's id slot.
+        // Damages the last payload of each segment. The record's id slot (the second copy of its header) stays intact.
         if let Some(last) = bytes.windows(4).rposition(|four| four == b"pppp") {
             bytes[last] ^= 1;
         }
@@ -265,7 +266,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         ("rotten", corrupted),
         ("unreadable", unreadable),
         ("apart", sparse),
-        ("promised", promised),
+        ("promised", impossible_promise),
         ("snapshot", snapshot),
         ("snapshot_lost", snapshot_lost),
     ];

@@ -3,13 +3,13 @@
 //!
 //! | target | input | property |
 //! | --- | --- | --- |
-//! | `peer_frame` | a peer link | never panics; the same messages and the same error however the bytes are split; a decoded message can be encoded and decoded again |
+//! | `peer_frame` | a peer link | never panics; yields the same messages and the same error, no matter how the bytes are split; a decoded message can be encoded and decoded again |
 //! | `client_frame` | a client connection, in both directions | the same properties as `peer_frame` |
 //! | `conversation` | the links of a running node | never panics on messages of peers and clients; all of its replies fit a frame |
-//! | `etcd_connection` | an etcd client's connection | never panics; becomes idle |
-//! | `service_request` | a client's payload, a user's command line, a reply | equal stores stay equal; an accepted read changes nothing; replies can be decoded |
+//! | `etcd_connection` | an etcd client's connection | never panics; the connection eventually becomes idle |
+//! | `service_request` | a client's payload, a user's command line, a reply | two equal stores stay equal after the same request; an accepted read changes nothing; replies can be decoded |
 //! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
-//! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, however the bytes are split; a new snapshot restores that state |
+//! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, no matter how the bytes are split; a new snapshot of that state restores the same state |
 //! | `scenario_text` | a scenario file | is refused with a line number and a reason, or can be printed and parsed again |
 //!
 //! A target panics if its property is violated. The same functions run under `cargo fuzz`

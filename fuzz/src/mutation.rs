@@ -51,9 +51,9 @@ impl Mutator {
             3 => drop(input.drain(at..at + span_len)),
             4 => input.extend_from_within(at..at + span_len),
             5 => {
-                let edge = BOUNDARY_VALUES[self.random_below(BOUNDARY_VALUES.len() as u64) as usize].to_le_bytes();
+                let boundary = BOUNDARY_VALUES[self.random_below(BOUNDARY_VALUES.len() as u64) as usize].to_le_bytes();
                 let width = rest_len.min(1 << self.random_below(4));
-                input[at..at + width].copy_from_slice(&edge[..width]);
+                input[at..at + width].copy_from_slice(&boundary[..width]);
             }
             _ => {
                 let other = self.corpus_entry();

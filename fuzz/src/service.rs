@@ -19,9 +19,9 @@ pub fn service_request(bytes: &[u8]) {
     text::page(&list, Revision(1), bytes);
 }
 
-/// Two equal stores must execute any bytes with the same result and return a reply that clients can decode. A request
-/// that is accepted as a read must change nothing, and must give the same answer whether it is run as a read or as a
-/// write.
+/// Executes arbitrary bytes as a request. Two equal stores must reach the same result, and clients must be able to
+/// decode the reply. A request that is accepted as a read must change nothing, and must give the same answer whether it
+/// is run as a read or as a write.
 fn check_request(bytes: &[u8]) {
     let before = sample_store();
     let (mut one, mut other) = (before.clone(), before.clone());
@@ -82,7 +82,7 @@ fn encode(operations: &[Operation<'_>]) -> Bytes {
     iosdb_store::encode(operations).expect("samples are small")
 }
 
-/// Requests, command lines and a reply.
+/// Sample inputs for the fuzzer: requests, command lines and a reply.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let (key, value) = (&b"A"[..], &b"2"[..]);
     let swap = Transaction::compare_and_set(key, Some(b"1"), value);

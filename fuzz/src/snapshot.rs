@@ -10,7 +10,7 @@ use iosdb_store::{Operation, Store};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
 const HEADER_LEN: usize = 16;
-/// Each stream is restored twice: as a whole, and in chunks of this many bytes. The size must not affect the result.
+/// Each stream is restored twice: as a whole, and in chunks of this many bytes. Chunking must not affect the result.
 const CHUNK_SIZE: usize = 7;
 
 /// Restores a snapshot stream as a whole and in chunks. Both must fail, or both must give the same state. Taking a

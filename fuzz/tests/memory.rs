@@ -67,6 +67,7 @@ fn allocation_is_bounded_by_received_bytes() {
     healthy_cluster_allocates_per_batch();
 }
 
+/// The fixed-size head of a frame. It claims the given lengths, whatever the length of `body` is.
 fn head<M: Framed>(header_len: usize, payload_len: usize, body: &[u8]) -> Vec<u8> {
     let mut head = vec![MAGIC, VERSION, M::KIND as u8, 0];
     head.extend_from_slice(&(header_len as u32).to_le_bytes());
@@ -91,19 +92,19 @@ fn announced_payloads_allocate_only_received_bytes() {
     let cost = measure(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
     assert!(
         reader.buffered_bytes() == HEAD_LEN + 100 && cost.peak_bytes < 80 << 10,
-        "100 bytes allocated {}",
+        "receiving 100 bytes allocated {} bytes",
         cost.peak_bytes
     );
     assert!(
         (cost.peak_bytes / 2..=cost.peak_bytes).contains(&reader.allocated_bytes()),
-        "reports {} of {}",
+        "the reader reports {} allocated bytes, but the measured peak is {}",
         reader.allocated_bytes(),
         cost.peak_bytes
     );
 }
 
 fn claimed_list_lengths_allocate_less_than_two_megabytes() {
-    // A peer can send lists in `Entries`, `Hello` (the disks) and `Promise`. Here each claims 2^32 - 1 elements.
+    // The messages `Entries`, `Hello` and `Promise` each contain a list. Here each list claims 2^32 - 1 elements.
     let count = [0xff, 0xff, 0xff, 0xff, 0x0f];
     let entries = [&[13, 0, 0, 0][..], &count].concat();
     let hello = [&[0, 1, 1, 0, 1, 1, 1, 1][..], &count].concat();
@@ -148,6 +149,7 @@ fn accept(batch: Batch) -> PeerMessage {
 }
 
 /// Sends `message` once to warm up the buffers, and then `times` more times. Each received copy is dropped at once.
+/// Checks that the repetitions together allocate at most `allocations_max` times.
 fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     let mut encoder = Encoder::default();
     let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
@@ -182,7 +184,7 @@ fn healthy_cluster_allocates_per_batch() {
         let allocations = measure(|| replicas.run(BATCHES as u64, puts)).allocations;
         assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {puts}");
         let allocations = measure(|| nodes.run(BATCHES as u64, puts)).allocations;
-        // The limit allows for each member keeping the old value of every put.
+        // The limit is high enough for each member to keep the old value of every put.
         let limit = (12 + 7 * puts) * BATCHES;
         assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {puts} puts, limit {limit}");
     }

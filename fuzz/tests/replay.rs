@@ -10,7 +10,7 @@ fn target(name: &str) -> Target {
     TARGETS.into_iter().find(|target| target.name == name).expect("a target of this name")
 }
 
-/// The committed inputs of a target by file name.
+/// The file name and content of each committed input of a target, sorted by file name.
 fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target.name);
     let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));

@@ -1,4 +1,4 @@
-//! Writes the node's part of the audit log: changes, requests of operators with their outcomes, and refusals.
+//! Writes the node's part of the audit log: changes, refused requests, and operators' requests with their outcomes.
 
 use iosdb_core::{
     Caller, ConnectionId, Index, Note, Output, Span, Time,
@@ -8,11 +8,11 @@ use iosdb_core::{
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many refusals are logged for one tenant before its rate limit begins.
+/// How many refusals are logged for one tenant (a user or an IP address) before the tenant is rate-limited.
 const REFUSALS_BURST: u32 = 10;
 /// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
 const LIMITERS_MAX: usize = 1024;
-/// All rate limits start anew after this time, so that a tenant cannot silence the log for long.
+/// All rate limiters are reset at this interval, so that a tenant cannot silence the log for long.
 const LIMITERS_TTL: Span = Span::secs(60);
 /// Maximum length of each of two lists: the recent snapshot downloads, and the requests that wait for an answer.
 const REMEMBERED_MAX: usize = 64;
@@ -37,6 +37,7 @@ impl Pending {
 
 #[derive(Default)]
 pub(crate) struct AuditLog {
+    /// The rate limiter of each tenant. The key `None` holds the limiter that all further tenants share.
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_reset_at: Time,
     /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
@@ -56,8 +57,8 @@ impl AuditLog {
         }
     }
 
-    /// Logs the requests that got no answer in time. When the rate limits start anew, also logs how many suppressed
-    /// refusals have not been reported yet.
+    /// Logs the requests that got no answer in time. When the rate limiters are due to be reset, also logs how many
+    /// suppressed refusals have not been reported yet.
     pub(crate) fn expire(&mut self, now: Time) {
         while let Some(pending) = self.pending.pop_front_if(|first| first.deadline <= now) {
             pending.log("unknown");

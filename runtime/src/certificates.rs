@@ -15,7 +15,7 @@ impl PortCertificates {
         self.clients.iter().chain(&self.peers).map(Certificates::status)
     }
 
-    /// How many times changed files were rejected.
+    /// How many times a reload has failed because the changed TLS files were unusable.
     pub(crate) fn reload_failures(&self) -> u64 {
         self.statuses().map(|status| status.reload_failures).sum()
     }

@@ -2,17 +2,18 @@
 //!
 //! ```text
 //! LOCK                      locked (flock) by the process that uses the directory; holds its pid
-//! identity                  which node, disk and cluster this is, in several copies (slots)
+//! identity                  which node, disk and cluster this is, in several copies
 //! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
-//! JOINING                   marker: the disk has joined a running cluster, and has not voted yet
+//! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
 //! A directory is *blank* (it holds no data), *formatted* (it has an `identity`), or *foreign* (it holds other
-//! files). Only a blank directory can be formatted ([`formatting`]), and only a formatted one can be opened. All other
-//! cases are refused with advice on what to do. The journal defines the content of the files.
+//! files). Only a directory that is blank, or was formatted but never used, can be formatted ([`formatting`]). Only a
+//! formatted directory can be opened. All other cases are refused with advice on what to do. The journal defines the
+//! content of the files. A *disk* is one formatted directory, with its own random id.
 //!
 //! Directories and files are created with permissions for their owner only. If other users can read an existing
 //! directory, the member uses it but logs a warning. Root must not leave root-owned files in another user's
@@ -108,8 +109,8 @@ pub enum DirectoryError {
 }
 
 /// Advice for a directory without data. A cluster refuses a member that returns with a newly formatted directory.
-const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: its \
-    cluster refuses it with an empty directory. Only a member of a new cluster starts with --init";
+const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: a \
+    cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
 
 impl fmt::Display for DirectoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -118,8 +119,8 @@ impl fmt::Display for DirectoryError {
             Self::Blank(path) => write!(f, "data directory {} is empty. {NO_DATA_ADVICE}", path.display()),
             Self::Formatted(path) => write!(
                 f,
-                "data directory {} holds a member's data already. Formatting it would destroy that; start the member \
-                 without formatting",
+                "data directory {} holds a member's data already. Formatting would destroy that data; start the \
+                 member without formatting",
                 path.display()
             ),
             Self::Foreign { path, found } => write!(
@@ -132,7 +133,7 @@ impl fmt::Display for DirectoryError {
                 if let Some(pid) = pid {
                     write!(f, " (pid {pid})")?;
                 }
-                f.write_str(", and two processes on one directory would corrupt it. Stop that one first")?;
+                f.write_str(", and two processes on one directory would corrupt it. Stop the other process first")?;
                 pid.map_or(Ok(()), |pid| write!(f, ": kill {pid}"))
             }
             Self::UsedWithoutJournal(path) => write!(
@@ -241,9 +242,10 @@ impl Directory {
             .map_err(unusable(&path, "make"))
     }
 
-    /// The genesis configuration of this directory's cluster. After the bootstrap, the `genesis` file takes precedence
-    /// over `configured`. So `configured` may list the current members and settings instead of the initial ones. Only
-    /// `application` must be the same in both. If it differs, `configured` is returned.
+    /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
+    /// started with. After the bootstrap, the `genesis` file takes precedence over `configured`. So `configured` may
+    /// list the current members and settings instead of the initial ones. Only the field `application` must be the
+    /// same in both. If that field differs, `configured` is returned.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_usable = |recorded: &Configuration| {
@@ -276,7 +278,8 @@ impl Directory {
     }
 
     /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
-    /// blank or unused. An unused directory must have been formatted for the same `node` and `genesis_hash`.
+    /// blank, or formatted but never used. In the second case, it must have been formatted for the same `node` and
+    /// `genesis_hash`.
     pub fn create(path: &Path, node: NodeId, genesis_hash: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
@@ -320,7 +323,7 @@ impl Directory {
         perform([Step::Sync(path.to_owned())])
     }
 
-    /// Formats a directory returned by [`Directory::create`]. `content` is its identity file.
+    /// Formats a directory returned by [`Directory::create`]. `content` is the content of the identity file.
     pub fn format(&self, content: Vec<u8>) -> Result<(), DirectoryError> {
         perform(formatting::identity(&self.path, content))
     }
@@ -362,7 +365,7 @@ impl Directory {
         Self::with_lock(path, Some(lock))
     }
 
-    /// Whether every user of the machine has access. Group permissions do not count, because container orchestrators
+    /// Whether all users may access the directory. Group permissions do not count, because container orchestrators
     /// use them to give a container access to its volume.
     pub fn is_open_to_all(path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|directory| directory.mode() & 0o007 != 0)
@@ -452,6 +455,7 @@ fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Durati
     Err(DirectoryError::Locked { path: path.to_owned(), pid })
 }
 
+/// Returns a function that turns an I/O error of `operation` on `path` into [`DirectoryError::Unusable`].
 fn unusable(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> DirectoryError {
     let path = path.to_owned();
     move |error| DirectoryError::Unusable { path, operation, error }
@@ -461,8 +465,8 @@ enum Contents {
     Missing,
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
-    /// A formatted directory without a segment. No node has sent a message while using it, because a node creates a
-    /// segment before its first message.
+    /// A formatted directory without a journal segment. No node has sent a message from this directory, because a node
+    /// creates a segment before its first message.
     Unused(Identity),
     /// A directory that a node has used. It may be damaged.
     Used,

@@ -9,7 +9,7 @@
 //! The node first gets all inputs that are ready, and is then woken to finish the iteration. So batches grow with load,
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
 //! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
-//! unless there are so many that sending them would delay the disk operations.
+//! unless there are so many answers that sending them would delay the disk operations.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
@@ -56,9 +56,9 @@ use std::{
 const WAKES_PER_ITERATION: usize = 64;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
-/// After this many bytes of answers, the loop stops feeding the node and sends the answers. Sending reveals which
-/// clients read slowly. The limit is needed because one read from a socket can contain many short requests that have
-/// long answers.
+/// After this many bytes of answers, the loop stops feeding the node and sends the answers. One read from a socket
+/// can contain many short requests that have long answers, and the loop learns that a client reads slowly only by
+/// sending to that client.
 const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
@@ -90,10 +90,13 @@ pub(crate) struct EventLoop<S> {
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
+    /// Collects the reports of all members for the web console.
     overview: Collector,
     audit_log: AuditLog,
+    /// Measures the load that clients cause, for `ios top`.
     meter: Meter,
     surveys: Surveys,
+    /// Survey questions that this member has received, but not answered yet.
     questions: VecDeque<surveys::Question>,
     /// Requests that the node has refused because of overload.
     overload_refusals: u64,
@@ -119,8 +122,8 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// The read buffer for peers only. Payloads from peers stay in the log, and a buffer cannot be freed while a
-    /// payload points into it. If clients shared that buffer, the clients' payloads would stay in memory too.
+    /// The read buffer for peer links; clients do not use it. Payloads from peers stay in the log, and a buffer cannot
+    /// be freed while a payload points into it. If clients shared this buffer, their payloads would stay in memory too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,
@@ -210,8 +213,8 @@ impl<S: Service> EventLoop<S> {
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
-    /// Closes the links to peers that are no longer admitted. A membership change is complete once the first entry of
-    /// its epoch is committed.
+    /// Closes the links to peers whose TLS certificate is no longer valid or no longer admitted. Admission depends on
+    /// whether a membership change is in progress. A change is complete once the first entry of its epoch is committed.
     fn check_links(&mut self, now: Time) {
         let Roster { in_force, commit_index, .. } = self.node.roster();
         let is_changing = in_force.epoch > Epoch::ZERO && commit_index < in_force.first;
@@ -256,7 +259,7 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.now();
         let LoopState { inputs, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
         inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
-        self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
+        self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = self.workers.receive(inputs);
         self.clients.receive(now, self.poll.registry(), inputs);
         self.clients.hand_over(&mut self.workers);
@@ -281,7 +284,8 @@ impl<S: Service> EventLoop<S> {
 
     /// Gives the client side the status of the node, if the client side is waiting for it.
     fn publish_status(&mut self, now: Time) {
-        // Two passes: the first may find requests that need a more detailed status, or leave responses undelivered.
+        // A second pass is needed if the first pass finds requests that need a more detailed status, or leaves
+        // responses undelivered.
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let member = member_status(&self.node, &self.disk, now);
@@ -358,7 +362,7 @@ impl<S: Service> EventLoop<S> {
             self.workers.flush(member_status(&self.node, &self.disk, now));
         }
         if self.monitor.deadline() <= now {
-            self.disk.expire_times(now);
+            self.disk.expire_latency_samples(now);
             self.check_links(now);
             self.audit_log.expire(now);
             let report = self.report(now);
@@ -483,7 +487,8 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
     MemberStatus { status, oldest_revision, usage, auth: service.auth_status(), storage, unix_ns: unix_ns() }
 }
 
-/// Length in bytes of the service's reply or events if `output` is an answer to a client, else zero.
+/// If `output` is an answer to a client, returns the length in bytes of its payload (the service's reply or watch
+/// events). Returns zero for other outputs.
 fn response_length(output: &Output) -> usize {
     if let Output::Reply { response, .. } = output { response.payload_len() } else { 0 }
 }

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Samples disk space and memory on a background thread. The latest sample is at most a few seconds old.
 pub(crate) struct UsageSampler {
     latest: Arc<Mutex<Usage>>,
-    /// Dropping it ends the thread.
+    /// Dropping this sender ends the thread.
     _stop: Sender<()>,
 }
 
@@ -99,6 +99,8 @@ pub(crate) struct HostInfo {
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
 /// count. Changes of leader, whatever their cause, are counted separately.
 pub(crate) struct ElectionCounter {
+    /// Set when this member starts a pre-vote, or answers a pre-vote while it too believes that the leader has failed.
+    /// Cleared when the member leads or acknowledges a heartbeat.
     leader_timed_out: bool,
     /// The times of the most recent elections.
     times: VecDeque<Time>,
@@ -193,8 +195,8 @@ pub(crate) fn check_loopback(
             let port = found.get_or_init(|| address).port();
             tracing::warn!(
                 name = own_address, %address, other,
-                "other members cannot reach this one: its name stands for a loopback address on this machine. Correct \
-                 /etc/hosts, or set listen_peer = \"0.0.0.0:{port}\", and listen_client likewise"
+                "other members cannot reach this one: its name resolves to a loopback address on this machine. \
+                 Correct /etc/hosts, or set listen_peer = \"0.0.0.0:{port}\", and listen_client likewise"
             );
         }
     };
@@ -226,6 +228,7 @@ pub(crate) fn declare_process_metrics(registry: &Registry) {
     gauge("process_max_fds", "The limit of open file descriptors", open_files_max);
 }
 
+/// The value of the field `name` of `/proc/self/status`, converted from KiB to bytes.
 fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
@@ -266,7 +269,8 @@ fn memory_usage() -> Utilization {
 }
 
 /// The memory of the control group with the lowest limit, among `groups` and their ancestors. `groups` has the format
-/// of `/proc/self/cgroup`. A container may see its own group at `root`, regardless of the path in `groups`.
+/// of `/proc/self/cgroup`. `root` is the mount point of the cgroup file system. `root` itself is checked too, because a
+/// container may see its own group there, regardless of the path in `groups`.
 fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
     let memory_of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -1,12 +1,12 @@
-//! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
+//! Counts and logs the trace events ([`Note`]) of a node. The more frequent a kind is, the lower its log level.
 
 use crate::metrics::{Counter, Registry};
 use iosdb_core::{NodeId, Note, Span, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
-/// Rate limiting begins after this many log lines of one kind. An election or a start causes a few such
-/// lines at once.
+/// Rate limiting begins after this many log lines of one kind. The limit allows a burst, because an election or a
+/// member's start causes several such lines at once.
 const LOG_BURST: u32 = 10;
 
 /// Declares the counted kinds of trace events and their names.
@@ -81,13 +81,13 @@ kinds! {
     LimitReached "limit_reached",
 }
 
-/// Logs a warning if `heartbeat` is `Some`. The value is the heartbeat interval that the node uses because the
-/// configured one is too long for the lease.
+/// Warns that the configured heartbeat interval is too long for the leader's lease. `heartbeat` is the shorter interval
+/// that the node uses instead. If it is `None`, the configured interval fits, and nothing is logged.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
             "`heartbeat` is too long for the lease of the cluster, so this member uses {heartbeat} while it leads. Set \
-             a shorter one in [timing], or a longer lease with `ios cluster set`"
+             a shorter `heartbeat` in [timing], or a longer lease with `ios cluster set`"
         );
     }
 }
@@ -112,7 +112,7 @@ impl NoteLog {
         declare(Kind::Promised, "ios_elections_total", "Elections that this member has taken part in");
         let help = "Comparisons in which the state of another member differed from this member's";
         declare(Kind::StateDiffers, "ios_state_mismatches_total", help);
-        let help = "Writes refused because of overload: the queue was too long, or they timed out in it";
+        let help = "Writes refused because of overload: the queue was too long, or they waited in it too long";
         declare(Kind::Shed, "ios_requests_shed_total", help);
         Self { counts, limiters: BTreeMap::new() }
     }
@@ -173,7 +173,7 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Reassigned { .. } => tracing::debug!(?note),
         // [`crate::slow`] logs slow requests.
         Note::Slow { .. } => {}
-        // [`crate::audit_log`] logs these.
+        // [`crate::audit_log`] logs the following events.
         Note::Audit { .. } | Note::Admin { .. } | Note::Denied { .. } => {}
         Note::Proposed { .. }
         | Note::Accepted { .. }
@@ -227,7 +227,7 @@ fn log(note: &Note, is_voter: bool) {
         Note::StateDiffers { from, index } => {
             tracing::error!(
                 %from, %index,
-                "a follower's state differs from this member's; a member that a majority contradicts stops"
+                "a follower's state differs from this member's; a member will stop if it disagrees with a majority"
             );
         }
         _ => tracing::info!(?note),

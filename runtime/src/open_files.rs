@@ -10,7 +10,8 @@ pub(crate) fn needed(limits: ClientLimits) -> u64 {
     (limits.connections + reserved(limits)) as u64
 }
 
-/// File descriptors needed on top of the connection limit. Each worker also needs a poller, a waker and an io_uring.
+/// The number of file descriptors needed on top of the connection limit. This includes the surplus connections that
+/// each thread may briefly hold above the limit, and the poller, waker and io_uring of each worker thread.
 fn reserved(limits: ClientLimits) -> usize {
     RESERVED_FILES + SURPLUS_MAX + limits.threads * (SURPLUS_MAX + 4)
 }

@@ -1,5 +1,5 @@
-//! Serves clients while a member starts. Reading the member's state may take seconds, and resolving its own host name
-//! may take minutes. Health checks must see during that time that the process is alive but not ready. All other
+//! Serves clients while a member starts. Reading the member's state may take seconds, and resolving the member's host
+//! name may take minutes. During that time, health checks must see that the process is alive but not ready. All other
 //! requests are refused.
 
 use crate::clients::Clients;
@@ -16,8 +16,8 @@ use std::{
     thread,
 };
 
-/// A handle through which the thread that starts the member adds listeners to the temporary event loop. Dropping the
-/// handle stops that loop, even after a panic.
+/// While one thread starts the member, a temporary event loop serves clients. The starting thread uses this handle to
+/// add listeners to that loop. Dropping the handle stops the loop, even after a panic.
 pub(crate) struct Opening<'w> {
     /// Sending `None` stops the temporary event loop.
     listeners: Sender<Option<(Listener, Scope)>>,

@@ -1,7 +1,8 @@
 //! The reports and loads of all members, for the overview of the console.
 //!
-//! Each member [surveys](crate::survey) the others all the time, so that its charts also cover the minutes before
-//! somebody opens them. The reports of one survey are from the same moment, which makes their indexes comparable.
+//! Each member [surveys](crate::survey) the others all the time, so that the console's charts also cover the minutes
+//! before somebody opens the console. The reports of one survey are from the same moment, which makes their log indexes
+//! comparable.
 
 use crate::survey::{Part, Parts, Silence};
 use iosdb_core::{Histogram, Latencies, NodeId, Span, Time, message::Report};
@@ -40,13 +41,14 @@ pub struct Answer {
     pub report: Report,
 }
 
+/// One point of the timeline: the load of each member that answered a survey.
 #[derive(Debug)]
 pub(crate) struct Loads {
     pub(crate) unix_ns: u64,
     pub(crate) by_member: Vec<(NodeId, Load)>,
 }
 
-/// The load on one member. Each member measures its own load, between the starts of its own last two surveys.
+/// The load on one member. The member measures it itself, over the time between the starts of its last two surveys.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) writes: Rate,
@@ -54,6 +56,7 @@ pub(crate) struct Load {
     pub(crate) resident_bytes: u64,
 }
 
+/// The throughput and the mean latency of one kind of request.
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Rate {
     pub(crate) per_second: f64,
@@ -68,6 +71,7 @@ impl Rate {
     }
 }
 
+/// Schedules the surveys of this member, and builds an [`Overview`] from the answers to each.
 pub(crate) struct Collector {
     doctor: Doctor,
     /// The start of the last survey, and the node's latencies at that time.
@@ -99,10 +103,10 @@ impl Collector {
         };
     }
 
-    /// The answer of this member to a survey.
+    /// This member's part of a survey: its encoded [`Answer`].
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
-        // Send only this member's start-up settings (its launch). The peer already knows those of the other members,
-        // and they would make up most of the report.
+        // `launches` holds the start-up settings of this member and its peers. Send only its own: the asking member
+        // already knows those of the peers, and they would make up most of the report.
         report.launches.retain(|node, _| *node == report.status.node);
         postcard::to_allocvec(&Answer { report, load: self.load }).expect("serializing into a vector cannot fail")
     }
@@ -110,8 +114,8 @@ impl Collector {
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
         let decode = |part: Part| postcard::from_bytes::<Answer>(&part?).map_err(|_| Silence::OtherVersion);
         let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
-        // A survey asks only the members of the configuration. A learner is not one of them, so it adds its own answer
-        // here.
+        // A survey asks only the members of the configuration. If this member is a learner, it is not among them, so
+        // its own answer is added here.
         members.entry(own.status.node).or_insert_with(|| Ok(Answer { report: own.clone(), load: self.load }));
         let loads = members.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?.load)));
         let mut timeline = self.latest.as_ref().map(|latest| latest.timeline.clone()).unwrap_or_default();

@@ -13,9 +13,11 @@ use std::{
 /// A hash whose cost exceeds these limits always fails verification, because checking it would occupy the worker for
 /// seconds.
 const BCRYPT_COST_MAX: u32 = 14;
+/// The limit for Argon2's memory cost and time cost, as a multiple of their defaults.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
-/// Allows only one hash at a time. So hashing uses one core and 19 MiB, regardless of how many threads serve clients.
+/// Ensures that only one password is hashed at a time. So hashing uses one CPU core and 19 MiB of memory, regardless of
+/// how many threads serve clients.
 static HASHING_LOCK: Mutex<()> = Mutex::new(());
 
 /// The Argon2id hash of a password with a new salt, as a PHC string.
@@ -44,6 +46,7 @@ fn run(job: PasswordJob) -> io::Result<PasswordResult> {
     let hash = match job {
         PasswordJob::Hash { password } => Some(hash_password(&password)?),
         PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
+        // Without a hash, verification fails. Hash the password anyway, so that the failure takes the usual time.
         PasswordJob::Verify { password, hash: None } => hash_password(&password).map(|_| None)?,
     };
     let entropy = [random()?.to_le_bytes(), random()?.to_le_bytes()];
@@ -55,7 +58,7 @@ fn run(job: PasswordJob) -> io::Result<PasswordResult> {
 pub(crate) struct PasswordWorker(Option<JoinHandle<io::Result<PasswordResult>>>);
 
 impl PasswordWorker {
-    /// Passes on the result of a job that has ended, and starts the next one.
+    /// If the current job has ended, gives its result to the gateway. Then starts the gateway's next job, if any.
     pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
         if let Some(thread) = self.0.take_if(|thread| thread.is_finished()) {
             let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

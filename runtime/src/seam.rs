@@ -5,8 +5,8 @@
 //! client side --> Input::{Client, FlowControl, ClientClosed}, ClientUsage --> event loop
 //! client side <-- Output::{Reply, Close}, NodeStatus                      <-- event loop
 //! ```
-//! Neither side borrows from the other, so the client side can run on another thread or in a simulator. A status must
-//! be at least as recent as the replies that were delivered before it.
+//! Neither side borrows from the other, so the client side can run on another thread or in a simulator. A
+//! [`NodeStatus`] must not describe an older state than any reply that the client side has already received.
 
 use crate::overview::Overview;
 use iosdb_core::{
@@ -24,7 +24,7 @@ pub(crate) struct NodeStatus {
     pub(crate) diagnostics: Option<Box<Diagnostics>>,
 }
 
-/// How much of the status the client side needs. Diagnostics are too expensive for every request.
+/// How much of the status the client side needs. Diagnostics are too expensive to compute for every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Detail {
     Basic,

@@ -59,7 +59,7 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
-    /// TLS between members. [`TlsSettings::peers`] must be set in these settings.
+    /// TLS between members. If present, its field [`TlsSettings::peers`] must be set.
     pub peer_tls: Option<TlsSettings>,
     /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
     pub insecure: bool,
@@ -196,7 +196,7 @@ impl Stopper {
 
 impl Server {
     /// Starts a thread and opens the node on it. Waits until this member's own host name resolves and its address
-    /// can be bound. During that time, and while the state is read, health checks report that the member is opening.
+    /// can be bound. Meanwhile, and while the node reads its state, health checks report that the member is opening.
     /// Errors after the start are reported only by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
         Self::start_with_doctor(config, service, |_| Vec::new())
@@ -270,10 +270,10 @@ fn open<S: Service + Send>(
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
     let mut clients = new_clients(0);
     clients.certificates = certificates.clone();
-    let is_unpersisted = config.options.journal.persistence == iosdb_core::Persistence::None;
+    let has_no_journal = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
-        is_durable: !is_unpersisted && config.persistence != Persistence::None,
+        is_durable: !has_no_journal && config.persistence != Persistence::None,
         peers: config.peers.clone(),
         open_files_needed: open_files::needed(config.limits),
         started_at: clock.now(),
@@ -289,7 +289,7 @@ fn open<S: Service + Send>(
     if config.listen_peers.is_none() {
         host_info::check_loopback(config.node, peer_socket.address, &config.peers, host_info.loopback_address.clone());
     }
-    if is_unpersisted {
+    if has_no_journal {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
     let listener = listen(peer_socket, certificates.peers.as_ref())?;
@@ -326,7 +326,8 @@ fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
     Ok((poll, Arc::new(waker)))
 }
 
-/// Returns a function that builds the client side of a thread, without listeners. The node's thread has the number 0.
+/// Returns a function that takes the number of a thread and builds that thread's [`Clients`], without listeners. The
+/// node's thread has the number 0.
 fn client_side_builder(
     config: &ServerConfig,
     limits: ClientLimits,
@@ -348,8 +349,8 @@ fn client_side_builder(
     }
 }
 
-/// Starts the listeners that must answer health checks while the node opens. `client` is bound last, because binding
-/// may have to wait until its host name resolves.
+/// Starts the listeners that must answer health checks while the node opens. The address [`ClientPorts::client`] is
+/// bound last, because binding it may have to wait until its host name resolves.
 fn listen_while_opening(
     config: &ServerConfig,
     certificates: &PortCertificates,
@@ -472,8 +473,8 @@ pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Resul
     perform(&directory, None, journal::format(node, nonce, configuration))
 }
 
-/// Like [`format()`], but for a member that joins a running cluster. `roster` describes that cluster, and `configured`
-/// must name the application that the cluster runs.
+/// Like [`format()`], but for a member that joins a running cluster. `roster` describes that cluster. `configured`
+/// is the configuration from this member's own settings; it must name the application that the cluster runs.
 pub fn format_to_join(
     data: &Path,
     node: NodeId,
@@ -501,7 +502,8 @@ pub fn format_to_join(
 }
 
 /// Formats a blank data directory with the state of a backup, for an initial member of a new cluster. All initial
-/// members must get the same state and `leases`: see [`Restoration`]. Returns the origin of that state.
+/// members must be restored with the same `state` and `leases`: see [`Restoration`]. Returns the [`Origin`] of the
+/// restored state.
 pub fn restore<S: Service>(
     data: &Path,
     node: NodeId,
@@ -534,7 +536,7 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
     })
 }
 
-/// Seals the data directory of a stopped member, so that the member never starts with that directory again.
+/// Seals the data directory of a stopped member: marks the directory so that no member ever starts from it again.
 pub fn seal(data: &Path) -> Result<(), ServerError> {
     let mut directory = Directory::open(data).map_err(ServerError::Directory)?;
     let written = directory.last_written();
@@ -543,8 +545,8 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
     perform(&directory, None, action)
 }
 
-/// Runs `write`, which formats or changes a data directory. If root writes to another user's directory, that user
-/// becomes the owner of the files, even if `write` fails. Returns that user, if there is one.
+/// Runs `write`, which formats or changes a data directory. If this process runs as root and the directory belongs to
+/// another user, that user becomes the owner of the files, even if `write` fails. Returns that user, if there is one.
 pub fn write_for_owner(
     data: &Path,
     write: impl FnOnce() -> Result<(), ServerError>,

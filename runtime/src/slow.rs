@@ -1,5 +1,5 @@
-//! The slow-request log line: how long some requests took, which phase took longest, and the caller, operation and key
-//! of the first request.
+//! Logs slow requests. One line covers a group of requests, such as a batch. It shows how long they took, which phase
+//! took longest, and the caller, operation and key of the first request.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -84,8 +84,8 @@ impl SlowLog {
     }
 
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
-    /// arrived meanwhile had to wait. `heaviest` is the request that most likely caused the delay, among those answered
-    /// in this step.
+    /// arrived meanwhile had to wait. Of the requests answered in this step, `heaviest` is the most likely cause of
+    /// the delay.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold

@@ -1,4 +1,4 @@
-//! The sources of events in a member's poll, and their tokens.
+//! The sources of events that a member's [`Poll`] waits for, and the tokens that identify them.
 
 use iosdb_core::ConnectionId;
 use mio::{Events, Poll, Token};

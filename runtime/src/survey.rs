@@ -1,8 +1,8 @@
 //! The surveys that this member conducts for its clients: a question to every member, and the wait for the answers.
 //!
-//! A browser can reach only one member, and the same may be true of a client behind a load balancer. That member
-//! therefore forwards the question to the other members. A survey needs no leader. This file has no clock and no
-//! socket.
+//! A browser can reach only one member, and the same may be true of a client behind a load balancer. The member
+//! that a client reaches therefore forwards the question to the other members. A survey needs no leader. This file has
+//! no clock and no socket.
 
 use iosdb_core::{Caller, ConnectionId, NodeId, Span, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
@@ -13,8 +13,9 @@ const TIMEOUT: Span = Span::secs(2);
 const INTERVAL: Span = Span::millis(50);
 /// The maximum number of queued requests: in total, and per tenant.
 const WAITING_MAX: usize = 64;
-const WAITING_OF_TENANT_MAX: usize = 16;
-/// The cost of a survey in the fair queue. Large enough that each tenant gets one survey per round.
+const WAITING_PER_TENANT_MAX: usize = 16;
+/// The cost of a survey in the fair queue. It is so large that a tenant starts only one survey before the queue serves
+/// the next tenant.
 const COST_BYTES: usize = 4 << 10;
 
 /// The answer of a member, or why there is none.
@@ -76,15 +77,15 @@ impl Surveys {
     /// Queues a request. Returns false if too many requests are waiting.
     pub(crate) fn push(&mut self, request: SurveyRequest) -> bool {
         let tenant = request.caller.borrowed().tenant();
-        let has_room = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_OF_TENANT_MAX;
+        let has_room = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_PER_TENANT_MAX;
         if has_room {
             self.waiting.push_back(tenant, COST_BYTES, request);
         }
         has_room
     }
 
-    /// Queues the survey that this member runs for its own overview. The limits of the queue do not apply to it, and no
-    /// connection gets its result.
+    /// Queues the survey that collects the data for the console's overview. This member asks for itself, so the limits
+    /// of the queue do not apply, and no connection gets the result.
     pub(crate) fn push_overview(&mut self) {
         let request =
             SurveyRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };
@@ -113,7 +114,8 @@ impl Surveys {
 
     /// Takes a survey that is complete or has timed out.
     pub(crate) fn take_finished(&mut self, now: Time) -> Option<(SurveyRequest, Parts)> {
-        let is_finished = |it: &Running| it.deadline <= now || it.parts.values().all(|part| *part != NO_ANSWER);
+        let is_finished =
+            |survey: &Running| survey.deadline <= now || survey.parts.values().all(|part| *part != NO_ANSWER);
         let number = *self.running.iter().find(|(_, survey)| is_finished(survey))?.0;
         self.running.remove(&number).map(|survey| (survey.request, survey.parts))
     }
@@ -150,7 +152,7 @@ mod tests {
     #[test]
     fn a_flood_of_requests_is_paced_and_leaves_room_for_others() {
         let mut surveys = Surveys::new(0);
-        assert_eq!((0..1000).filter(|_| surveys.push(request("eve"))).count(), WAITING_OF_TENANT_MAX);
+        assert_eq!((0..1000).filter(|_| surveys.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
         assert!(surveys.push(request("root")));
         let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Span::millis(ms), &MEMBERS));
         let started: Vec<_> = started.map(|(_, request)| request).collect();

@@ -65,7 +65,7 @@ fn count() -> Bytes {
 }
 
 /// Extracts two numbers from the outcome of a [`count`] request: the number of keys, and the number of revisions that
-/// writes created before that request.
+/// earlier writes have created.
 fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
@@ -84,7 +84,7 @@ fn await_completions(driver: &mut Driver, operations: usize) -> Vec<Completion> 
 }
 
 #[test]
-fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
+fn each_operation_is_executed_once_when_many_sessions_share_two_connections() {
     let member = SingleMember::start();
     let options = DriverOptions { sessions: 7, connections: 2, client: ClientOptions::default() };
     let mut driver = Driver::new(std::slice::from_ref(&member.address), options).unwrap();
@@ -107,7 +107,7 @@ fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
 }
 
 #[test]
-fn many_threads_share_a_store_with_a_low_limit_on_concurrent_calls() {
+fn many_threads_share_a_store_client_with_a_low_limit_on_concurrent_calls() {
     let member = SingleMember::start();
     let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
     let store = iosdb_client::Store::with_options([&member.address], TIMEOUT.into(), options).unwrap();
@@ -137,6 +137,7 @@ fn a_turn_does_not_return_before_its_deadline() {
     let until = driver.now() + Span::micros(300);
     driver.turn(Some(until)).unwrap();
     assert!(driver.now() >= until, "the turn must not end early");
-    // No upper limit is checked, because the turn may end late on a busy machine.
+    // The test does not check how late the turn ends, because a busy machine may delay it. The next turn has a deadline
+    // in the past, and must return too.
     driver.turn(Some(until)).unwrap();
 }

@@ -34,7 +34,7 @@ pub struct CheckArgs {
     json: bool,
 }
 
-/// How many histories were illegal, and how many were undecided.
+/// How many histories were illegal (not linearizable), and how many the checker could not decide.
 #[derive(Default)]
 pub struct VerdictCounts {
     pub illegal: usize,
@@ -147,10 +147,10 @@ fn json_report(name: &str, model: Model, history: &History, verdict: &Verdict, m
 
 fn parse_format(text: &str) -> Result<Format, String> {
     let found = Format::ALL.into_iter().find(|format| format.name() == text);
-    found.ok_or_else(|| format!("formats are {}", Format::ALL.map(Format::name).join(", ")))
+    found.ok_or_else(|| format!("the known formats are {}", Format::ALL.map(Format::name).join(", ")))
 }
 
 fn parse_model(text: &str) -> Result<Model, String> {
     let found = Model::ALL.into_iter().find(|model| model.name() == text);
-    found.ok_or_else(|| format!("models are {}", Model::ALL.map(Model::name).join(", ")))
+    found.ok_or_else(|| format!("the known models are {}", Model::ALL.map(Model::name).join(", ")))
 }

@@ -31,7 +31,8 @@ pub struct DiagramArgs {
     to: Option<u64>,
     /// Show at most the last N events
     #[arg(long, value_name = "N", default_value_t = SHOWN_EVENTS_MAX,
-        value_parser = |text: &str| text.parse::<usize>().ok().filter(|most| *most > 0).ok_or("a number above 0"))]
+        value_parser = |text: &str| text.parse::<usize>().ok().filter(|most| *most > 0)
+            .ok_or("expected a number above 0"))]
     most: usize,
 }
 
@@ -56,8 +57,8 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
         }
         file_and_text => {
             let (name, scenario) = args.seed.load(args.file.as_deref())?;
-            // The page shows the scenario's text, which must reproduce this run. With `--seed`, the text of the file
-            // would not.
+            // The page shows the scenario's text, which must reproduce this run. `--seed` overrides the file's seed, so
+            // in that case the scenario is printed anew instead of copied from the file.
             let text = file_and_text
                 .filter(|_| args.seed.seed.is_none())
                 .map_or_else(|| scenario.to_string(), |(_, text)| text);

@@ -34,5 +34,5 @@ fn usage() -> Usage {
     Usage { cpu_nanos: read_field("/proc/self/schedstat", 0), memory: resident_pages.map(|pages| pages * PAGE_BYTES) }
 }
 
-/// The page size in bytes, assumed for every machine that runs this. `statm` counts in pages.
+/// The assumed size of a memory page, in bytes. `/proc/self/statm` reports memory in pages.
 const PAGE_BYTES: u64 = 4096;

@@ -14,26 +14,27 @@ use std::{path::PathBuf, time::Duration};
 /// Searches, step by step, every behaviour of a small cluster of real nodes: every order, loss, delay and repetition
 /// of messages, elections at any time, and crashes at any write.
 ///
-/// It succeeds if no property is broken within the bounds. Otherwise it prints a shortest list of steps that breaks
-/// one, and saves it as a file for --replay and `sim diagram`. See docs/exploring.md.
+/// The search succeeds if no property is broken within the bounds. Otherwise it prints a shortest list of steps that
+/// breaks a property, and saves the list as a file for --replay and `sim diagram`. See docs/exploring.md.
 #[derive(Args)]
 pub struct ExploreArgs {
-    /// Maximum number of elections, of all members together
+    /// Maximum number of elections in the whole cluster
     #[arg(long, value_name = "N", default_value_t = 2)]
     views: u8,
     /// Clients write up to this index of the log
     #[arg(long, value_name = "N", default_value_t = 1)]
     indexes: u8,
-    /// Maximum number of crashes, of all members together: 0 or 1
+    /// Maximum number of crashes in the whole cluster: 0 or 1
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=1))]
     crashes: u8,
     /// Maximum number of linearizable reads: quorum reads with participant_read=on, otherwise leader reads
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=2))]
     reads: u8,
-    /// Replace the last member: the change is at index 1, the window is 1, and --indexes counts the later entries
+    /// Replace the last member: the window is 1, the change is at index 1, and --indexes counts the entries after it
     #[arg(long)]
     change: bool,
-    /// Run the searches of the CI gate: 3 views, 2 views with a crash, 1 with a membership change, and 2 with a read
+    /// Run the searches of the CI gate: 3 views; 2 views and a crash; 1 view and a membership change; 2 views and a
+    /// read
     #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "reads", "change", "cluster"])]
     gate: bool,
     /// Settings of the cluster, as in a scenario file, for example "nodes=5 quorum=fixed:1 delegate=1"
@@ -42,7 +43,7 @@ pub struct ExploreArgs {
     /// Stop after this time (for example 90s, 10m, 2h), even if the search is incomplete
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     limit: Option<Duration>,
-    /// Stop after this many million states; a million takes about 60 MB
+    /// Stop after this many million states; a million states take about 60 MB
     #[arg(long, value_name = "MILLIONS", default_value_t = 100)]
     most: u64,
     /// Number of threads; the result does not depend on it [default: number of processors]
@@ -56,7 +57,7 @@ pub struct ExploreArgs {
     replay: Option<PathBuf>,
 }
 
-/// The parameters of a search. The search is repeated for every order of the views.
+/// The parameters of a search. The search is repeated for every order in which the members can start elections.
 #[derive(Clone, Copy)]
 struct Request<'a> {
     cluster: &'a str,
@@ -102,7 +103,7 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
     }
 }
 
-/// The setups that cover a request. Replacing a member takes one more machine and one more index.
+/// The setups that together cover the requested search. Replacing a member takes one more machine and one more index.
 fn setups(&Request { cluster, mut bounds, reads, replaces_member }: &Request<'_>) -> Result<Vec<Setup>, String> {
     let mut cluster = parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
     if replaces_member {

@@ -21,7 +21,8 @@ pub struct FailureSaver {
     source_name: String,
     /// How many more failures may be shrunk.
     shrinks_left: usize,
-    /// The properties for which a failure was shrunk, each as its oracle and its `Violation::property`.
+    /// The violated properties for which a failure was already shrunk. A property is identified by its oracle together
+    /// with the text of `Violation::property`.
     shrunk_properties: BTreeSet<(Oracle, String)>,
 }
 

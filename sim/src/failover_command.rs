@@ -28,7 +28,8 @@ const FIGURES_HEADER: &str = "\
 /// The seeds that run if no report is given.
 const SEEDS: Range<u64> = 0..2000;
 /// The factor by which a measured median may differ from its reference figure. A change to the scenario generator
-/// has the same effect as running other seeds. So the factor is well above the variation between ranges of seeds.
+/// has the same effect as running other seeds, and must not fail the comparison. So the factor is well above the
+/// variation between ranges of seeds.
 const MEDIAN_TOLERANCE: f64 = 1.3;
 /// The tolerance for a 99th percentile is wider, because that percentile depends on a handful of runs.
 const P99_TOLERANCE: f64 = 2.0;
@@ -39,10 +40,10 @@ const SAMPLES_MIN: u64 = 200;
 pub struct FailoverArgs {
     /// The JSON report of a sweep [default: run seeds 0..2000]
     report: Option<PathBuf>,
-    /// The file with the figures
+    /// The file with the reference figures
     #[arg(long, value_name = "FILE", default_value = FIGURES_FILE)]
     figures: PathBuf,
-    /// Write the measured times to that file instead of comparing them
+    /// Write the measured times to the file of --figures instead of comparing them
     #[arg(long)]
     update: bool,
 }
@@ -92,8 +93,8 @@ fn figures_text(times: &FailoverTimes) -> Result<String, String> {
     if lines.is_empty() { Err("the sweep has no failover".into()) } else { Ok(format!("{FIGURES_HEADER}{lines}")) }
 }
 
-/// Compares times with the figures in a file. Returns a table, and whether all times are within the tolerance. Much
-/// shorter times fail too: if they passed, the outdated figures would stay and hide the next regression.
+/// Compares times with the figures in a file. Returns a table, and whether all times are within the tolerance. Times
+/// far below the figures fail too: otherwise the outdated figures would stay and hide the next regression.
 pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), String> {
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let figures: BTreeMap<String, Percentiles> =
@@ -101,7 +102,7 @@ pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), Str
     if let Some((name, _)) = times.counts().find(|(name, _)| !figures.contains_key(*name)) {
         return Err(format!("{} has no figures for {name}", file.display()));
     }
-    let mut table = format!("{:<30}{:>9}{:>11}\n", "in election timeouts", "measured", "committed");
+    let mut table = format!("{:<30}{:>9}{:>11}\n", "in election timeouts", "measured", "reference");
     let mut is_within_tolerance = true;
     for (name, reference) in &figures {
         let Percentiles { median, p99 } = measured_percentiles(times, name)?;

@@ -4,7 +4,8 @@
 use crate::report::Summary;
 use iosdb_sim::Oracle;
 
-/// The floors leave a margin, because a change to the generator gives each seed a different scenario.
+/// The floors are lower than the shares that sweeps reach, because those shares vary: a change to the scenario
+/// generator gives each seed a different scenario.
 fn floor_percent(oracle: Oracle) -> f64 {
     match oracle {
         Oracle::Availability => 70.0,
@@ -21,7 +22,8 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
-        // The following oracles are checked only in seeds that take a backup, request a change, or end with a drill.
+        // The following oracles are checked only in seeds that take a backup, request a configuration change, or end
+        // with a drill (a scripted test on a separate cluster).
         Oracle::Restore | Oracle::Requests => 3.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 1.2,
@@ -30,7 +32,8 @@ fn floor_percent(oracle: Oracle) -> f64 {
 }
 
 /// Returns a table, and whether every oracle reaches its floor. The table shows the share of seeds in which each oracle
-/// checked something. Profiles exercise different oracles, so each oracle is judged by its highest share in any report.
+/// checked something. Different profiles of the scenario generator exercise different oracles, so each oracle is judged
+/// by its highest share in any report.
 pub fn table(reports: &[Summary]) -> (String, bool) {
     let mut text = format!("{:<18}{:>16}{:>9}\n", "oracle", "checked in seeds", "floor");
     let mut reaches_all = true;

@@ -68,7 +68,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run scenario files; succeeds if each ends as it expects and every line of its plan had an effect
+    /// Run scenario files; succeeds if each scenario has its expected outcome and every line of its plan had an effect
     Replay {
         /// The scenario files to run. With --seed, lines of their plans are allowed to have no effect
         #[arg(required_unless_present = "seed")]
@@ -82,8 +82,8 @@ enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// From JSON reports, list the share of seeds in which each oracle checks something, and the situations and
-    /// counters that no run reached; succeeds if no share is below its floor and everything was reached
+    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the situations
+    /// and counters that no run reached; succeeds if every oracle has its minimum share and everything was reached
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
@@ -100,7 +100,7 @@ enum Command {
         /// The seed, given as an option instead of an argument
         #[arg(long = "seed", value_name = "N", value_parser = parse::seed, conflicts_with = "seed")]
         named_seed: Option<u64>,
-        /// The kind of cluster: swarm, beyond, calm, perf or overload
+        /// The kind of scenario: swarm, beyond, calm, perf or overload
         #[arg(long, default_value = "swarm", value_parser = profile)]
         profile: Profile,
     },
@@ -250,7 +250,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 /// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
-/// Narrates the run in prose. If `events` is set, it instead prints every event, followed by the run's report.
+/// Narrates the run in prose. With `events`, prints every event instead, followed by the run's report.
 fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {

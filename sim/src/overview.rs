@@ -103,7 +103,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         None => (format!("sim {run_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
-        (format!("sim explain {arguments}"), "tells the run step by step"),
+        (format!("sim explain {arguments}"), "describes the run step by step"),
         (format!("sim diagram {arguments}"), "draws it as a web page"),
         last_hint,
     ];
@@ -113,9 +113,10 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
 }
 
 fn describe_checks(outcome: &Outcome) -> Vec<String> {
-    let properties = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
+    let property_count = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
     let (checks, properties) =
-        (counted(outcome.checks.total(), "check", "checks"), counted(properties, "property", "properties"));
+        (counted(outcome.checks.total(), "check", "checks"), counted(property_count, "property", "properties"));
+    // The checker may have failed to decide whether the history is linearizable.
     let is_undecided = outcome.counters.get(Counter::Undecided) > 0;
     let is_checked = |oracle| outcome.checks.get(oracle) > 0 && !(is_undecided && oracle == Oracle::Linearizability);
     let named: Vec<&str> = PROPERTIES.iter().filter(|(oracle, _)| is_checked(*oracle)).map(|it| it.1).collect();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Args)]
 pub struct PlantedArgs {
-    /// Only these bugs, by their file names without `.toml`
+    /// Run only these bugs. A bug's name is the name of its file, without `.toml`
     names: Vec<String>,
     /// Directory of the bug specifications
     #[arg(long, value_name = "DIR", default_value = "sim/planted")]
@@ -18,19 +18,19 @@ pub struct PlantedArgs {
     /// Only check that every bug can be planted, without building anything
     #[arg(long, conflicts_with_all = ["scratch", "explore", "keep", "sample", "by", "table"])]
     check: bool,
-    /// Search for the bugs with `sim explore --gate` instead of seeds
+    /// Search for the bugs with `sim explore --gate` instead of with random seeds
     #[arg(long, conflicts_with_all = ["table", "keep"])]
     explore: bool,
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
     #[arg(long, conflicts_with_all = ["table", "keep", "explore"])]
     refinement: bool,
-    /// Leave the last bug in the copy for inspection
+    /// Leave the last bug in the copy of the source tree, for inspection
     #[arg(long)]
     keep: bool,
     /// Run only this many bugs; `--by` determines which ones
     #[arg(long, value_name = "N", requires = "by")]
     sample: Option<usize>,
-    /// A hexadecimal number that determines the bugs of `--sample`, for example a commit hash
+    /// A hexadecimal number, such as a commit hash, that determines which bugs `--sample` selects
     #[arg(long, value_name = "HEX", value_parser = parse_key, requires = "sample")]
     by: Option<u64>,
     /// Write the table to this file instead of standard output; rows of bugs that are not run stay unchanged
@@ -38,7 +38,8 @@ pub struct PlantedArgs {
     table: Option<PathBuf>,
 }
 
-/// Plants one bug after the other. Returns whether every bug was found and no harmless change caused a violation.
+/// Plants one bug after the other, and searches for each. Returns whether every bug was found. Some specs describe a
+/// harmless change instead of a bug; the result is also false if such a change caused a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let mut specs = planted::load(&args.dir, root, &args.names)?;
@@ -117,14 +118,14 @@ fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-/// The cargo binary that started this program, or else `cargo` from the search path. The one on the search path is only
-/// the fallback, because it might belong to a different toolchain.
+/// The cargo binary that started this program, if any. `cargo` from the search path is only the fallback, because it
+/// might belong to a different toolchain.
 #[expect(clippy::disallowed_methods, reason = "only this variable identifies the cargo that started us")]
 fn cargo() -> PathBuf {
     std::env::var("CARGO").map_or_else(|_| "cargo".into(), PathBuf::from)
 }
 
-/// Parses a hexadecimal selection key. Only the first 16 digits of a hash are used.
+/// Parses the hexadecimal number of `--by`. Only its first 16 digits are used.
 fn parse_key(text: &str) -> Result<u64, String> {
     let digits = text.get(..text.len().min(16)).unwrap_or(text);
     u64::from_str_radix(digits, 16).map_err(|_| format!("{text:?} is not a hexadecimal number"))

@@ -22,8 +22,8 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
     write_header(&mut text, name, scenario).expect("writing to a string cannot fail");
     for (position, line) in scenario.plan.iter().enumerate() {
-        // Every line is listed, even one without effect. The list stays short, because the generated workload is not
-        // part of the plan.
+        // Every line of the plan is listed, even a line that had no effect. The list stays short, because the generated
+        // workload is not part of the plan.
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
@@ -132,8 +132,8 @@ pub struct Summary {
     pub violations: Vec<ViolationRecord>,
     /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
     /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something. The oracle
-    /// `refinement` adds `action_NAME` for each action of the model, and `outside_WHAT` for the runs, events and reads
-    /// that the model does not cover, by reason.
+    /// `refinement` adds `action_NAME` for each action of the proved model. It also adds `outside_REASON`, which counts
+    /// the runs, events or reads that the model does not cover for that reason.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]
@@ -172,7 +172,7 @@ impl Percentiles {
 }
 
 impl Summary {
-    /// Builds the report of a campaign. `violations` names the files to which the failed runs were saved.
+    /// Builds the report of a campaign. `violations` lists the failed runs, each with the file to which it was saved.
     pub fn new(
         campaign: &Campaign,
         seeds: &Range<u64>,
@@ -204,7 +204,8 @@ impl Summary {
         }
     }
 
-    /// Adds the report of more seeds of the same shard. The chunks ran one after the other, so their durations add up.
+    /// Adds `chunk`, the report of further seeds of the same shard. The two sets of seeds ran one after the other, so
+    /// their durations add up.
     pub fn append(&mut self, chunk: &Summary) -> Result<(), String> {
         self.wall_s += chunk.wall_s;
         self.add_results(chunk)?;
@@ -351,7 +352,8 @@ fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     parsed.ok_or_else(|| format!("\"{text}\" is not a shard such as 0/2"))
 }
 
-/// The coverage goals, counters and actions that none of these reports has reached, with their descriptions.
+/// The coverage goals, counters and actions of the model that no run in these reports has reached, with their
+/// descriptions.
 pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let is_reached = |name: &str| {
         let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();

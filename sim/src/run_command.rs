@@ -40,24 +40,24 @@ const CHUNK_SEEDS: u64 = 1000;
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// Run the cluster of this seed and summarise the run
+    /// Simulate the cluster that this seed generates, and summarise the run
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
     seed: Option<u64>,
     /// With --seed, list every fault and counter of the run
     #[arg(short, long, conflicts_with_all = ["seeds", "json"])]
     verbose: bool,
-    /// Run this scenario file with the given seed or seeds instead of its own. A sweep reports every violation, even
-    /// one that the file expects
+    /// Run this scenario file, with --seed or --seeds replacing the seed in the file. A sweep reports every violation,
+    /// even one that the file expects
     #[arg(long, value_name = "FILE", conflicts_with = "profile")]
     scenario: Option<PathBuf>,
-    /// Run the clusters of seeds A to B, excluding B
+    /// Run a sweep: simulate one cluster for each seed from A to B, excluding B
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     seeds: Option<Range<u64>>,
-    /// The kind of cluster that a seed stands for: swarm (all faults), beyond (more damage than can be survived, checks
+    /// The kind of scenario to generate: swarm (all faults), beyond (more damage than can be survived, checks
     /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only)
     #[arg(long, default_value = "swarm", value_parser = profile)]
     profile: Profile,
-    /// Check that each run is a run of the proved model: off, on, or only (with all other oracles off)
+    /// Check that the proved model of the protocol allows each run: off, on, or only (turns all other oracles off)
     #[arg(long, value_name = "SETTING", value_parser = parse::refinement)]
     refinement: Option<Refinement>,
     /// Number of threads [default: number of processors]
@@ -133,6 +133,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     };
     let scenario = args.with_refinement(scenario);
     let outcome = run_catching_panics(&mut world::run, &scenario);
+    // The arguments that select this run again: first for a subcommand such as `sim explain`, then for plain `sim`.
     let (arguments, run_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
         (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
@@ -169,8 +170,8 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // The share of time spent in checks is measured by running a few seeds again. These runs come after the last seed,
-    // so that they do not count against the time limit.
+    // A few seeds are run again to measure which fraction of the time is spent in checks. These extra runs come after
+    // the last seed, so that they do not count against the time limit.
     if is_complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
@@ -202,8 +203,8 @@ fn elapsed_nanos() -> u64 {
 }
 
 impl SweepProgress {
-    fn start(args: &RunArgs, clusters: u64) -> Self {
-        let (bar, failed) = (progress_bar(clusters), AtomicBool::new(false));
+    fn start(args: &RunArgs, seed_count: u64) -> Self {
+        let (bar, failed) = (progress_bar(seed_count), AtomicBool::new(false));
         Self { began: Instant::now(), limit: args.limit, stops_at_first_failure: args.first, failed, bar }
     }
 
@@ -250,7 +251,7 @@ fn run_resumable(
     let header = resume_header(sweep);
     let mut lines = complete_lines.lines().enumerate();
     if let Some((_, line)) = lines.next().filter(|(_, line)| *line != header) {
-        return Err(format!("{}: written by another sweep or build: {line} is not {header}", file.display()));
+        return Err(format!("{}: written by another sweep or build: found {line}, expected {header}", file.display()));
     }
     let mut saved_chunks = Vec::new();
     for (number, line) in lines {
@@ -284,7 +285,7 @@ fn run_resumable(
 }
 
 /// The first line of a `--resume` file. The line identifies the sweep, and also the version of the code: it includes
-/// the digest that the sweep's first seed produces.
+/// the digest of the run of the sweep's first seed.
 fn resume_header(sweep: &Sweep) -> String {
     let Sweep { source, seeds, shard, .. } = sweep;
     let first_run = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));

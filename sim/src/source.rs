@@ -1,5 +1,5 @@
-//! The scenario that a command works on. It is read from a file, or generated from a seed. If both are given, the seed
-//! replaces the one in the file.
+//! The scenario that a command works on. It is read from a file, or generated from a seed. If both a file and `--seed`
+//! are given, the file is read, and `--seed` replaces the seed in it.
 
 use crate::{profile, read};
 use clap::Args;
@@ -15,7 +15,7 @@ pub struct SeedArgs {
     /// Generate the scenario from this seed. If a file is given too, only replace the seed of that file
     #[arg(long, value_name = "N", value_parser = parse::seed)]
     pub seed: Option<u64>,
-    /// The kind of cluster that the seed stands for: swarm, beyond, calm, perf or overload [default: swarm]
+    /// The kind of scenario to generate from the seed: swarm, beyond, calm, perf or overload [default: swarm]
     #[arg(long, value_parser = profile, requires = "seed")]
     profile: Option<Profile>,
 }

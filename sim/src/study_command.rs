@@ -24,11 +24,11 @@ pub struct StudyArgs {
     /// Write an HTML page with plots and tables
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// The parts to run: grid (cost of a commit), outages, followers
+    /// The parts to run: grid (cost of a commit), outages (leader faults), followers (a dead or slow follower)
     #[arg(long, value_name = "PART,...", value_delimiter = ',', value_parser = parse_part,
         default_value = "grid,outages,followers")]
     parts: Vec<Part>,
-    /// Cluster sizes of the grid [default: 3 to 10]
+    /// Cluster sizes for the `grid` part [default: 3 to 10]
     #[arg(long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u8).range(1..=i64::from(Setup::NODES_MAX)))]
     nodes: Vec<u8>,
@@ -38,7 +38,7 @@ pub struct StudyArgs {
     /// Number of runs for each outage [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
     tries: Option<u16>,
-    /// Rate of each machine's uplink and downlink in kbit/s
+    /// Bandwidth of each machine's uplink and downlink in kbit/s
     #[arg(long, value_name = "KBIT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// One-way latency between a machine and the switch
@@ -50,7 +50,7 @@ pub struct StudyArgs {
     /// Number of clients, each with one request at a time
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=200))]
     outstanding: u8,
-    /// Size of the value in each request in bytes
+    /// Size in bytes of the value in each request
     #[arg(long, value_name = "BYTES", default_value_t = 464, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
     payload: u32,
     /// Maximum number of requests in a batch
@@ -90,10 +90,10 @@ fn plan(args: &StudyArgs) -> Result<Plan, String> {
         return Err("--measure must be at least 100ms: a request takes several round trips".into());
     }
     if !args.nodes.is_empty() && !args.parts.contains(&Part::Grid) {
-        return Err("--nodes only applies to the part grid".into());
+        return Err("--nodes only applies to the `grid` part".into());
     }
     if args.tries.is_some() && !args.parts.contains(&Part::Outages) {
-        return Err("--tries only applies to the part outages".into());
+        return Err("--tries only applies to the `outages` part".into());
     }
     let tries = args.tries.unwrap_or(10);
     if args.seed > u64::MAX - u64::from(tries) {

@@ -32,8 +32,8 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seed", "1", "--first"], 2, "--seeds");
     check(folder, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
     check(folder, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
-    check(folder, &["study", "--parts", "outages", "--nodes", "3"], 2, "only applies to the part grid");
-    check(folder, &["study", "--parts", "grid", "--tries", "3"], 2, "only applies to the part outages");
+    check(folder, &["study", "--parts", "outages", "--nodes", "3"], 2, "only applies to the `grid` part");
+    check(folder, &["study", "--parts", "grid", "--tries", "3"], 2, "only applies to the `outages` part");
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
@@ -111,8 +111,9 @@ fn a_study_prints_and_writes_its_figures() {
 #[test]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
-    // The 99th percentile must not vary at random by more than the permitted growth. That takes many commits: with
-    // 30000, each interval (a tenth of the run) has 30 requests above that percentile.
+    // The command fails if the 99th percentile of the latency grows too much between the first and the last interval
+    // (each is a tenth of the run). Many commits are needed to keep random variation below that limit: with 30000
+    // commits, each interval has 30 requests above the percentile.
     let short_run = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
     let text = check(folder.path(), &short_run, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {
@@ -138,7 +139,7 @@ fn situations_that_no_report_has_reached_are_listed() {
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
     std::fs::write(folder.join("bad.json"), "{}").unwrap();
     check(folder, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
-    // With every situation reached, the list is empty.
+    // If a report has reached every situation, the command lists none.
     let text = std::fs::read_to_string(folder.join("swarm.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
     for key in ["marks", "counters"] {

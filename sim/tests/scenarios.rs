@@ -1,9 +1,9 @@
-//! Replays every committed scenario. A comment in each scenario must describe what happens, and the run must meet the
-//! `expect` line. Every line of its plan must have an effect.
+//! Replays every scenario in `scenarios/`. A comment in each scenario must describe what happens, the run must match
+//! the scenario's `expect` line, and every line of the scenario's plan must have an effect.
 //!
 //! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which
 //! node leads first. If a line has lost its effect because a different node now leads, look for a seed with which the
-//! run matches the description again. If there is none, find out why.
+//! run matches the description again. If no such seed exists, find out why.
 
 use iosdb_sim::{
     Scenario, Trail,
@@ -37,7 +37,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
 }
 
 #[test]
-fn every_committed_exploration_ends_as_it_expects() {
+fn every_committed_exploration_trail_replays_without_a_violation() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
     let entries = fs::read_dir(folder).expect("`scenarios/` is next to `sim/`");
     let files = entries.map(|entry| entry.expect("a folder can be read").path());

@@ -1,4 +1,5 @@
-//! Checks that the example of `docs/your-own-service.md` runs, finds its bug, and matches the code on that page.
+//! Checks the example of `docs/your-own-service.md`: its simulation finds the deliberate bug in the example's service,
+//! and its source matches the code on that page.
 
 use std::fs;
 

@@ -31,7 +31,7 @@ pub struct Paths {
 
 /// A running system.
 pub struct Cluster {
-    /// The system's name in the table.
+    /// The system's name in the table of results.
     pub title: String,
     servers: Servers,
     clients: Clients,
@@ -45,8 +45,8 @@ enum Clients {
     Builtin(Target),
 }
 
-/// The address that clients connect to. It is the leader's, if the system has one, so that requests need not be
-/// forwarded.
+/// The address that clients connect to. If the system has a leader, this is the leader's address, so that requests
+/// need not be forwarded.
 #[derive(Clone, Copy)]
 enum Target {
     Etcd(SocketAddr),
@@ -56,7 +56,7 @@ enum Target {
 }
 
 impl Cluster {
-    /// Starts a system with an empty directory and writes all keys.
+    /// Starts a system with an empty data directory, and writes all keys that the loads use.
     pub async fn start(system: System, paths: &Paths) -> Result<Self, BoxError> {
         let mut servers = Servers::new(&paths.data)?;
         let (title, target) = match system {
@@ -161,8 +161,8 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
         let data = servers.path(&format!("z{number}"));
         fs::create_dir(&data)?;
         fs::write(data.join("myid"), number.to_string())?;
-        // The timing settings are those of ZooKeeper's sample configuration. The limit of 60 connections per address is
-        // lifted.
+        // The timing settings are those of ZooKeeper's sample configuration. `maxClientCnxns=0` removes the default
+        // limit of 60 connections per client address.
         let configuration = format!(
             "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n\
              4lw.commands.whitelist=srvr\ndataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\n{}",
@@ -211,6 +211,7 @@ async fn start_redis(servers: &mut Servers) -> Result<(String, Target), BoxError
     Ok((format!("Redis {version}, one node"), Target::Redis(at)))
 }
 
+/// Starts the baseline of [`crate::floor`]: three processes that only copy and sync every write.
 async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let program = env::current_exe()?;
     let program = program.to_str().ok_or("the path of this program is not UTF-8")?;

@@ -17,15 +17,15 @@ use tokio::process::Command;
 /// Options of the comparison.
 #[derive(Args)]
 pub struct Options {
-    /// Systems to measure, by name or prefix, as in ios,etcd. The names: ios-simple, ios-delegated, ios-fpaxos,
-    /// ios-as-etcd, etcd, zookeeper, redis, floor
+    /// Systems to measure, by name or by a prefix of the name, as in `ios,etcd`. The names are ios-simple,
+    /// ios-delegated, ios-fpaxos, ios-as-etcd, etcd, zookeeper, redis, floor
     #[arg(long, value_name = "SYSTEM,...", value_delimiter = ',', value_parser = systems::parse_name_prefix)]
     only: Vec<&'static str>,
-    /// Loads: 256 means 256 clients that put, each over its own connection; 256/4 means that they share 4 connections;
-    /// get:256/4 sends gets instead of puts
+    /// Loads to measure. `256` means 256 clients that send puts, each over its own connection; `256/4` means that they
+    /// share 4 connections; `get:256/4` means that they send gets instead of puts
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,256/4,256,get:256/4")]
     clients: Vec<Load>,
-    /// Seconds to measure in each run, after a warm-up of one second; with --kubernetes, 600 by default
+    /// Seconds to measure in each run, after a warm-up of one second. With --kubernetes, the default is 600
     #[arg(long, value_name = "S", default_value = "4", value_parser = clap::value_parser!(u64).range(1..=3600))]
     #[arg(default_value_if("nodes", ArgPredicate::IsPresent, "600"))]
     seconds: u64,
@@ -97,8 +97,8 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
     for load in &options.clients {
         for round in 1..=options.rounds {
             let mut run_order: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
-            // Alternate the order, so that a system does not always run after the same other system. The last writes
-            // of the previous run may still be in progress, and affect the measurement.
+            // Alternate the order, so that a system does not always run after the same other system. The order matters
+            // because the last writes of the previous run may still be in progress and affect the measurement.
             if round % 2 == 0 {
                 run_order.reverse();
             }

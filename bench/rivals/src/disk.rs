@@ -1,7 +1,7 @@
 //! Measures the bytes written to a disk.
 //!
-//! This uses the disk's counters, not the kernel's per-process counters. The latter overcount: if a file was first
-//! written in large chunks, they count a whole chunk whenever a few bytes of it are changed and synced.
+//! This uses the disk's counters, not the kernel's per-process counters. The per-process counters are too high: if a
+//! file was first written in large chunks, they count a whole chunk whenever a few of its bytes are changed and synced.
 
 use crate::{BoxError, load::WARM_UP};
 use rustix::fs::{major, minor};

@@ -1,4 +1,4 @@
-//! Calls of etcd's gRPC interface, as far as the benchmarks need them. Several clients share one connection.
+//! The calls of etcd's gRPC interface that the benchmarks need. Several clients share one connection.
 
 pub mod messages;
 
@@ -30,7 +30,7 @@ pub async fn status(grpc: &mut Grpc<Channel>) -> Result<StatusResponse, Status> 
     call(grpc, "/etcdserverpb.Maintenance/Status", ()).await
 }
 
-/// Runs all clients of one connection. Answers come in any order, so each client is a task.
+/// Runs all clients of one connection. Answers come in any order, so each client runs in its own task.
 pub async fn run_connection(member: SocketAddr, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
     let channel = endpoint(member)?.connect().await?;
     let mut tasks = JoinSet::new();

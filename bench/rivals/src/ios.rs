@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::{fs, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 use tokio::process::Command;
 
-/// The load generator and the addresses it uses.
+/// The load generator (`ios bench run`), and the addresses of the members that it measures.
 pub struct Bench {
     program: String,
     endpoints: String,
@@ -17,7 +17,8 @@ pub struct Bench {
     pub etcd: [SocketAddr; 3],
 }
 
-/// Starts three members. They are configured by `ios config example` for `preset`, but listen on free addresses.
+/// Starts three members. Their configuration is the output of `ios config example` for `preset`, with the member
+/// addresses replaced by free ones.
 pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
     let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
     let program = program.to_str().ok_or("the path of `ios` is not UTF-8")?.to_owned();

@@ -35,28 +35,29 @@ use tokio::{task::JoinSet, time::Instant};
 /// Shorter runs scale all intervals down proportionally, so that every periodic task still runs.
 const FULL_LENGTH: Duration = Duration::from_secs(600);
 
-/// Options of the load of Kubernetes.
+/// Options of the Kubernetes workload.
 #[derive(Args, Clone)]
 #[group(id = "kubernetes", requires = "nodes")]
-#[command(next_help_heading = "The load of Kubernetes")]
+#[command(next_help_heading = "Kubernetes workload")]
 pub struct Options {
-    /// Put the load of a Kubernetes cluster of this many nodes on ios-as-etcd and etcd, instead of puts and gets
+    /// Simulate a Kubernetes cluster with this many nodes, instead of sending puts and gets (ios-as-etcd and etcd only)
     #[arg(long = "kubernetes", required = false, value_parser = value_parser!(u64).range(1..))]
     #[arg(conflicts_with_all = ["clients", "rounds", "tsv", "json"])]
     nodes: u64,
     /// Number of pods [default: 10 for each node]
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     pods: Option<u64>,
-    /// Leave out the node objects; the heartbeats stay
+    /// Do not create or update Node objects; the nodes still send their heartbeats
     #[arg(long)]
     no_node_objects: bool,
-    /// Writes a second, or `max` for a closed loop [default: so that each node sends a heartbeat every 10 s]
+    /// Writes per second, or `max` for a closed loop [default: the rate at which each node sends one heartbeat every
+    /// 10 s]
     #[arg(long, value_name = "N", value_parser = parse_rate)]
     rate: Option<Rate>,
-    /// Share of heartbeats among the writes
+    /// Percentage of the writes that are node heartbeats
     #[arg(long, value_name = "PERCENT", default_value_t = 75, value_parser = value_parser!(u8).range(1..=100))]
     heartbeats: u8,
-    /// Kill the leader at half time, and restart it 10 s later
+    /// Kill the leader halfway through the run, and restart it 10 s later
     #[arg(long)]
     kill: bool,
     /// Write the plot to this file [default: kubernetes.svg in the directory for the data]
@@ -104,7 +105,7 @@ impl Run {
     }
 }
 
-/// Measures the systems, prints the table and writes the plot. It is an error if a check fails.
+/// Measures the systems, prints the table and writes the plot. Returns an error if a check fails.
 pub async fn compare(
     options: &Options,
     length: Duration,
@@ -128,7 +129,7 @@ pub async fn compare(
         fs::write(&path, plot::draw(&outcomes)?)?;
         eprintln!("the plot is in {}", path.display());
     } else if failures.is_empty() {
-        return Err("only ios-as-etcd and etcd can take the load of Kubernetes".into());
+        return Err("only ios-as-etcd and etcd support the Kubernetes workload".into());
     }
     if failures.is_empty() { Ok(()) } else { Err(format!("failed:\n  {}", failures.join("\n  ")).into()) }
 }

@@ -1,6 +1,6 @@
-//! Loads and their measurement. The rules are those of `ios bench run`: a closed loop, in which each client waits for
-//! an answer before it sends the next request. Latency covers all requests started during the measurement; throughput
-//! counts the answers received during the measurement.
+//! Defines the benchmark's workloads, and measures them. The rules are those of `ios bench run`: a closed loop, in
+//! which each client waits for an answer before it sends the next request. Latency covers all requests started during
+//! the measurement; throughput counts the answers received during the measurement.
 
 use crate::{
     BoxError,
@@ -18,13 +18,13 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// Number of keys, each of 16 bytes. This is the default of `ios bench run`.
+/// Number of keys. Each key is 16 bytes long. Both numbers are the defaults of `ios bench run`.
 pub const KEYS: u64 = 10_000;
 /// The value of every put.
 pub const VALUE: [u8; 64] = [b'v'; 64];
 /// Warm-up time before the measurement.
 pub const WARM_UP: Duration = Duration::from_secs(1);
-/// Timeout for the last answers after the measurement.
+/// How long to wait for outstanding answers after the measurement has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of clients that together write every key once, before the measurement. They share one connection.
 const FILL_CLIENTS: u32 = 64;
@@ -32,7 +32,7 @@ const FILL_CLIENTS: u32 = 64;
 /// The kind of request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestKind {
-    /// A put to a key that may not exist yet.
+    /// A put to a key that might not exist yet.
     Fill,
     /// A put to an existing key.
     Put,
@@ -103,7 +103,8 @@ pub fn latency_histogram() -> Histogram<u64> {
 pub struct Meter(Arc<Mutex<MeterState>>);
 
 struct MeterState {
-    /// Keys that are still to be written, in order. After these, keys are chosen at random until the run ends.
+    /// Keys that have not been written yet. They are handed out in order. Once this range is empty, keys are chosen at
+    /// random until the run ends.
     keys_to_fill: std::ops::Range<u64>,
     starts_at: Instant,
     ends_at: Instant,

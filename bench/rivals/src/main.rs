@@ -25,7 +25,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 enum Command {
     /// Start all systems, measure them in turns, and print a table
     Compare(Box<compare::Options>),
-    /// Run one process of the floor: a baseline of three processes that only copy and sync every write
+    /// Run one process of the baseline system `floor`, whose three processes do nothing but copy and sync every write
     Floor {
         /// Address to listen on
         #[arg(long)]
@@ -33,7 +33,7 @@ enum Command {
         /// File to write to
         #[arg(long)]
         log: PathBuf,
-        /// Addresses of the two followers, for the leader
+        /// Addresses of the two followers. With this option the process is the leader; without it, a follower
         #[arg(long, value_delimiter = ',')]
         followers: Vec<SocketAddr>,
     },

@@ -7,7 +7,7 @@ use std::fs;
 /// The result of one run.
 pub struct Run {
     pub load: Load,
-    /// The number of the round, starting at 1.
+    /// The round that the run belongs to, counted from 1. A round runs every system once with the same load.
     pub round: u32,
     pub system: String,
     pub metrics: Metrics,
@@ -73,8 +73,8 @@ pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
     let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
     let name = names.first().and_then(|line| line.split_once(": ")).map_or("unknown model", |(_, name)| name);
     format!(
-        "Rounds: {rounds}, of {seconds} s each; medians; in brackets how many times the figure of \"{reference}\" in \
-         the same round; times and bytes are for one operation. {} processors ({name}), shared by servers and load.",
+        "Medians of {rounds} rounds of {seconds} s each. In brackets: the ratio to \"{reference}\" in the same round. \
+         Times and bytes are for one operation. {} processors ({name}), shared by the servers and the load generator.",
         names.len()
     )
 }

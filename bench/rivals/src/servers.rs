@@ -13,7 +13,7 @@ use std::{
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-/// Timeout for a system to become ready.
+/// Timeout for the system under test to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a graceful exit. SIGTERM comes before SIGKILL, because a profiling build (see `deploy/build`) writes no
 /// profile if it is killed.
@@ -27,7 +27,7 @@ const TICK_US: u64 = 10_000;
 pub struct Servers {
     processes: Vec<Child>,
     commands: Vec<Command>,
-    /// The accumulated usage of killed processes, which keeps the totals monotonic.
+    /// The accumulated usage of killed processes. Without it, the totals would drop when a process restarts.
     usage_of_killed: Usage,
     folder: TempDir,
 }
@@ -51,7 +51,7 @@ impl Usage {
 }
 
 impl Servers {
-    /// Creates an empty directory in `data`. No process is started yet.
+    /// Creates an empty data directory inside the directory `data`. No process is started yet.
     pub fn new(data: &Path) -> Result<Self, BoxError> {
         let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
         Ok(Self { processes: Vec::new(), commands: Vec::new(), usage_of_killed: Usage::default(), folder })

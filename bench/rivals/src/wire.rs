@@ -1,7 +1,7 @@
 //! A load generator for stores that have a simple binary or text protocol and answer requests in order.
 //!
-//! One task runs all clients of a connection, like the load generator of `ios bench`: answers that arrive together are
-//! read together, and the next requests of those clients are sent together.
+//! One task runs all clients of a connection, as in `ios bench`. Answers that arrive together are read together, and
+//! the clients that got them send their next requests in one write.
 
 use crate::{
     BoxError,
@@ -170,7 +170,7 @@ impl Protocol for ZooKeeper {
     fn handshake(&self) -> Vec<u8> {
         let mut connect = vec![0; 4 + 8];
         connect.extend(SESSION_TIMEOUT_MS.to_be_bytes());
-        // An empty session id and password: there is no session to resume.
+        // The session id and the password are all zeros: there is no session to resume.
         connect.extend([0; 8]);
         connect.extend(16_i32.to_be_bytes());
         connect.extend([0; 16]);

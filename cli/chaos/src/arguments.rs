@@ -14,7 +14,7 @@ pub struct ChaosOptions {
     /// Number of members
     #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: u8,
-    /// How long to inject faults; the last fault and the final checks add to this
+    /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     pub length: Span,
     /// Inject every fault this many times, instead of running for a fixed time
@@ -26,13 +26,14 @@ pub struct ChaosOptions {
     /// Faults to inject: all, or some of the names in docs/chaos.md
     #[arg(long, value_name = "NAME,...", default_value = "all", value_parser = parse_faults)]
     pub faults: Faults,
-    /// Number of clients, each with one request at a time. Every second client uses the protocol of etcd
+    /// Number of clients, each with one request at a time. About half of the clients use the protocol of etcd
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: u8,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Fail if a fault cannot be injected here (no strace, faketime or cc, no permission to mount) or never took effect
+    /// Fail if a fault never took effect, or cannot be injected here (strace, faketime or cc is missing, or mounting is
+    /// not permitted)
     #[arg(long)]
     pub require_all: bool,
 }

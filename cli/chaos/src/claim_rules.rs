@@ -1,8 +1,8 @@
-//! The rules for locks and leases. After a run, the clients' records are checked against the store's changes.
+//! The rules for locks and leases. After a run, what the clients recorded is checked against the store's changes.
 //!
 //! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid. This is
-//! safe only while the members' clocks run at the same rate as that clock, so timing checks skip records that overlap a
-//! clock fault. The rules for fencing tokens need no clock and always hold.
+//! safe only while the members' clocks run at the same rate as that clock, so timing checks skip the locks and leases
+//! that were in use during a clock fault. The rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
 use iosdb_client::Change;
@@ -170,7 +170,7 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
             Some(value) if change.key == FENCED_KEY => {
                 let (holder, token) = (queue.values().min().copied(), String::from_utf8_lossy(&value.bytes));
                 if holder.map(|holder| holder.to_string()).as_deref() != Some(&*token) {
-                    let holder = holder.map_or("nobody".to_owned(), |holder| format!("the client with {holder}"));
+                    let holder = holder.map_or("nobody".to_owned(), |holder| format!("the client with token {holder}"));
                     let revision = change.revision;
                     return Err(format!(
                         "a write with the token {token} took effect at revision {revision}, when {holder} held the lock"
@@ -183,7 +183,8 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     Ok(())
 }
 
-/// Collects the changes that the recorded history omits: those to the keys of locks, leases and bursts.
+/// Collects the changes to the keys of locks, leases and bursts. The history that is recorded for the linearizability
+/// check omits these changes.
 pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
     let (mut left_out, mut existing_keys) = (LeftOut::default(), BTreeSet::new());
     let is_left_out = |change: &&Change| {

@@ -21,11 +21,11 @@ const LOCK_CLIENTS: usize = 3;
 const LEASE_CLIENTS: usize = 3;
 /// The request timeout. It is short, so that some outcomes are unknown.
 const TIMEOUT: Span = Span::millis(1500);
-/// How long a client waits for the lock before it queues again.
+/// How long a client waits for the lock before it gives up and tries again.
 const LOCK_TIMEOUT: Span = Span::secs(5);
 /// Interval between checks that the lock is still held.
 const POLL_INTERVAL: Span = Span::millis(5);
-/// How long to wait, after the clients have stopped, until all their locks and leases have ended.
+/// After the clients have stopped, all their locks and leases must end within this time.
 const CLEANUP_TIMEOUT: Span = Span::secs(30);
 
 /// The running clients.
@@ -74,6 +74,7 @@ impl LockAndLeaseClients {
         Ok(Self { threads, stop_senders, endpoints: endpoints.to_vec() })
     }
 
+    /// Whether at least one client has ended.
     pub fn has_ended(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
@@ -205,8 +206,8 @@ impl LockOrLeaseClient {
             let Some(lease) = ignore_transient(self.store.grant(ttl.into()))? else { continue };
             let keys = [1, 2]
                 .map(|part| [LEASED_PREFIX, format!("{}/{lease_number}/{part}", self.number).as_bytes()].concat());
-            let put =
-                keys.iter().fold(Transaction::new(), |put, key| put.then(Operation::put_with_lease(key, b"", lease)));
+            let put_keys =
+                keys.iter().fold(Transaction::new(), |puts, key| puts.then(Operation::put_with_lease(key, b"", lease)));
             let mut lease_use = LeaseUse {
                 keys: keys.to_vec(),
                 ttl,
@@ -215,7 +216,7 @@ impl LockOrLeaseClient {
                 revoked_at: None,
                 found_expired_at: None,
             };
-            if ignore_transient(self.store.commit(&put))?.is_some() {
+            if ignore_transient(self.store.commit(&put_keys))?.is_some() {
                 self.refresh(lease, &mut lease_use)?;
                 self.records.leases.push(lease_use);
             }

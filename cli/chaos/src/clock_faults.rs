@@ -1,8 +1,8 @@
 //! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
 //!
 //! The leader determines log time, so the member whose clock will jump is first made the leader.
-//! After a jump forward, either log time jumps too, or the leader steps down at once. It steps down if, by its new
-//! clock, its disk or the other members have been silent for too long. After a jump back, log time stops for a while,
+//! After a jump forward, either log time jumps too, or the leader steps down at once. The leader steps down if the
+//! jump makes its disk or the other members seem silent for too long. After a jump back, log time stops for a while,
 //! because a node never lets its own time go back.
 
 use crate::{

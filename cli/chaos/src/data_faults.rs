@@ -15,9 +15,9 @@ use std::{fs, path::Path};
 
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
-/// How long a member may take to exit if its directory is wrong, or to report damage if its directory is damaged.
-const REFUSAL_TIMEOUT: Span = Span::secs(20);
-/// What a member writes to its process log when records are missing from its disk.
+/// How long a member may take to react to a bad directory: to exit if it is the wrong one, or to report damage in it.
+const REACTION_TIMEOUT: Span = Span::secs(20);
+/// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
 /// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
@@ -101,7 +101,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     }
     // Another thread writes the process log, so the member may answer before the message appears there.
     let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_RECORDS_MESSAGE);
-    if is_log_damaged && !cluster.wait_until(REFUSAL_TIMEOUT, has_reported)? {
+    if is_log_damaged && !cluster.wait_until(REACTION_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
     }
     Ok(())
@@ -110,9 +110,9 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 /// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
 /// original directory.
 ///
-/// The others recognise an old copy because they have seen a later incarnation of the same disk. A start from the copy
-/// raises its incarnation by one. So the member must start at least twice from the original after the copy is made, and
-/// the others must not restart after that.
+/// The others recognise an old copy because they have seen a higher incarnation number from the same disk. But every
+/// start raises that number by one, including the start from the copy. So after the copy is made, the member must start
+/// at least twice from the original. The others must not restart after that, or they would forget the number.
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
@@ -166,7 +166,7 @@ fn expect_refusal(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Res
 fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &str) -> Result<String, RunError> {
     cluster.start(id)?;
     let mut exit_status = None;
-    cluster.require(REFUSAL_TIMEOUT, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
+    cluster.require(REACTION_TIMEOUT, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
         exit_status = cluster.members.get_mut(id).exit_status();
         exit_status.is_some()
     })?;

@@ -1,4 +1,4 @@
-//! Faults of a disk in use: it is full, it fails, or its syncs take very long.
+//! Disk faults of a running member: the disk is full, returns errors, or takes very long to sync.
 //!
 //! The full disk is a small file system in memory (`mount -t tmpfs`, which needs the permission to mount). Errors and
 //! slow syncs are injected with `strace`, which makes system calls of a running process fail or wait.
@@ -28,7 +28,7 @@ const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
 const DISK_FULL_MESSAGE: &str = "disk is full";
-/// The delay added to each sync of a stuck disk.
+/// The delay added to each sync while a disk is stuck, that is, very slow.
 const SYNC_DELAY: Span = Span::millis(1200);
 /// Shortest and longest time that a disk is stuck.
 const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
@@ -181,9 +181,9 @@ impl Drop for Strace {
     }
 }
 
-/// Each entry is a system call, the error injected into it, and an optional message. If there is a message, the member
-/// must log it and stop. An error without a message may be temporary, so the member must keep running until the error
-/// clears.
+/// Each entry is a system call, the error injected into it, and the log message that is expected if the error is fatal.
+/// After a fatal error, the member must log that message and stop. The other errors may be temporary, so the member
+/// must keep running.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),
@@ -213,7 +213,9 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
             )));
         }
         cluster.await_recovery()?;
-        return took_effect(format!("{victim}: {injections} {call} failed with {error}, and the member kept running"));
+        return took_effect(format!(
+            "{victim}: {injections} calls of {call} failed with {error}, and the member kept running"
+        ));
     };
     let mut exit_status = None;
     let condition = format!("{victim} stops after {call} failed with {error}");
@@ -234,7 +236,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.wait_between(Span::millis(100), Span::millis(1500))?;
     cluster.start(id)?;
     took_effect(format!(
-        "{victim}: {injections} {call} failed with {error}, exit code {}: {last_line}",
+        "{victim}: {injections} calls of {call} failed with {error}, exit code {}: {last_line}",
         Exit::Disk as i32
     ))
 }

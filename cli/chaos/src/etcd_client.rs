@@ -76,8 +76,8 @@ impl FailoverClient {
     }
 }
 
-/// Sends a single verb with the gRPC method for that verb, and several verbs as a transaction. Returns one response per
-/// verb.
+/// Sends the operations (`verbs`) of one request. A single verb uses its own gRPC method, and several verbs are sent as
+/// one transaction. Returns one response per verb.
 fn send(
     connection: &mut EtcdClient,
     verbs: &[Verb],
@@ -197,7 +197,8 @@ fn metadata(pair: &KeyValue) -> Metadata {
     Metadata { created, modified, version: pair.version.cast_unsigned() }
 }
 
-/// Converts a revision to the number of changes up to that revision. A history records this number instead.
+/// Converts a revision to the number of changes up to that revision. The checker's history records this number instead
+/// of the revision.
 fn to_change_count(revision: i64) -> u64 {
     change_count(Revision(revision.cast_unsigned()))
 }

@@ -80,7 +80,7 @@ pub struct Load {
     threads: Vec<JoinHandle<Result<ClientRecord, CommandError>>>,
     /// Dropping a sender wakes its client from the pause between two operations.
     stop_senders: Vec<Sender<()>>,
-    /// `None` after [`Load::finish`].
+    /// The clients that take locks and leases, and those that watch. `None` after [`Load::finish`].
     extra_clients: Option<(LockAndLeaseClients, Watchers)>,
 }
 
@@ -97,7 +97,8 @@ struct ClientRecord {
 /// The results of all clients together.
 #[derive(Debug)]
 pub struct Observations {
-    /// The merged history, without the effects of locks, leases and bursts. All clients use the same clock.
+    /// The merged history. It omits the changes made by the lock and lease clients, and by the fault that writes bursts
+    /// of large values. All clients use the same clock.
     pub history: History,
     /// Write-once keys whose put was acknowledged, but which do not exist at the end.
     pub lost_keys: Vec<String>,
@@ -105,7 +106,7 @@ pub struct Observations {
     pub write_once_keys: usize,
     /// Operations by outcome, excluding the reads of the final check of the keys.
     pub counts: OutcomeCounts,
-    /// The longest time without an answer, and the time when it ended.
+    /// The length and the end of the longest period in which no operation that needs a quorum was answered.
     pub longest_gap: (Span, Time),
     /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
@@ -214,7 +215,7 @@ enum Client {
 struct Worker {
     number: u64,
     /// The number of workers in the run.
-    clients: u64,
+    client_count: u64,
     client: Client,
     clock: Clock,
     rng: ChaCha8Rng,
@@ -228,7 +229,7 @@ struct Worker {
 impl Worker {
     fn new(
         number: u64,
-        clients: u64,
+        client_count: u64,
         mut endpoints: Vec<String>,
         seed: u64,
         shared: Arc<SharedState>,
@@ -245,7 +246,7 @@ impl Worker {
         };
         Ok(Self {
             number,
-            clients,
+            client_count,
             client,
             clock: Clock::default(),
             rng: ChaCha8Rng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -269,7 +270,8 @@ impl Worker {
             // dropped.
             let _ = stop_signal.recv_timeout(until(self.clock.now(), next_due));
         }
-        // Keys are checked only after the last fault, when the sender is dropped. A client that is early waits here.
+        // Keys must be checked only after the last fault. A client that has already sent all its operations waits here
+        // until `Load::finish` drops the sender.
         let _ = stop_signal.recv();
         let mut lost_keys = Vec::new();
         let keys_to_check =
@@ -324,7 +326,7 @@ impl Worker {
             0..7 => vec![Verb::Get { key }],
             7..12 => vec![Verb::Put { key, value }],
             12..15 => {
-                let (writer, lag) = (self.rng.random_range(0..self.clients), self.rng.random_range(0..5));
+                let (writer, lag) = (self.rng.random_range(0..self.client_count), self.rng.random_range(0..5));
                 let expected = format!("{writer}-{}", self.operation_count.saturating_sub(lag));
                 vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
@@ -353,6 +355,7 @@ impl Worker {
         Ok(false)
     }
 
+    /// Sends a request, and records its start and its outcome in the history.
     fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, CommandError> {
         let writes = request.iter().any(Verb::writes);
         let is_stale = !writes && mode == ReadMode::Stale;

@@ -14,8 +14,8 @@ use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
 use std::fs;
 
-/// Shortest and longest time that the member is down. It cannot return at once: the others refuse its new disk
-/// until their link to the member has been down for one heartbeat interval.
+/// Shortest and longest time that the member is down. The member cannot return at once: the other members refuse its
+/// new disk until their links to the member have been down for one heartbeat interval.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
@@ -41,8 +41,8 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim} lost disk {old_disk}, and disk {new_disk} votes instead"))
 }
 
-/// Waits until member `id` is a voter, and all members agree on its disk, which must differ from `lost_disk`.
-/// Returns the agreed disk.
+/// Waits until member `id` is a voter, and all members agree on which disk it votes with. That disk must differ from
+/// `lost_disk`. Returns the disk's nonce.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
     let (mut agreed_disk, mut exit_error) = (None, None);
     let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };

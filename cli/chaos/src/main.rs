@@ -82,18 +82,17 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Measure how much misbehaving clients of one member slow down all others
+    /// Measure how much all other clients slow down when some clients of one member misbehave
     ///
-    /// They hold idle connections, send garbage, or do not read their answers. The exit code is 8 if the slowdown is
-    /// too high.
+    /// The misbehaving clients hold idle connections, send garbage, or do not read their answers. The exit code is 8 if
+    /// the slowdown is too high.
     #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
                              ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Abuse(AbuseOptions),
-    /// Limit a temporary cluster by a narrow link or a slow disk, and measure it under 0.5 to 10 times the load it can
-    /// take
+    /// Throttle the links or the disks of a temporary cluster, and measure the cluster at 0.5 to 10 times its capacity
     ///
-    /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
-    /// the load causes an election, or outcomes are unknown or wrong.
+    /// --timeout sets the deadline of each write. The exit code is 8 if goodput falls, if refreshes of a lease are
+    /// slow, if the load causes an election, or if the outcomes of writes are unknown or wrong.
     #[command(before_help = "Examples:\n  ios-chaos overload --plot overload.svg\n  \
                              ios-chaos overload --bottleneck disk --mbits 40 --timeout 2s")]
     Overload(OverloadOptions),

@@ -1,4 +1,5 @@
-//! Prepares members whose peer connections go through the relay. Clients connect directly.
+//! Prepares members whose peer connections go through the relay, a TCP proxy that injects network faults. Clients
+//! connect directly.
 
 use crate::relay::Relay;
 use iosdb::{exit::CommandError, own_path};
@@ -22,8 +23,8 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
             match id.cmp(&other) {
                 Ordering::Greater => addresses.peer = relay.address(id, other),
                 Ordering::Equal => {}
-                // Hide the real address of a member with a higher id. Otherwise member `id` would connect to that
-                // address directly and bypass the relay.
+                // In each pair, only the member with the higher id connects, through the relay. So hide the real
+                // address of `other`, or member `id` would connect to that address directly and bypass the relay.
                 Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
             }
         }

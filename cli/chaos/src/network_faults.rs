@@ -1,4 +1,5 @@
-//! Network faults, injected by the relay. The relay's counters prove that a fault took effect.
+//! Network faults. They are injected by the relay, a proxy that carries all traffic between the members. The relay's
+//! counters prove that a fault took effect.
 
 use crate::{
     outcome::{FaultOutcome, RunError},

@@ -1,4 +1,5 @@
-//! Three overload faults. Each is a burst of large values: with no bottleneck, over narrow links, or to slow disks.
+//! Three overload faults, each of which writes a burst of large values. The first has no bottleneck, the second limits
+//! the bandwidth of the links, and the third slows down the disks.
 
 use crate::{
     claim_rules::BURST_KEY,
@@ -15,11 +16,10 @@ use std::ops::RangeInclusive;
 
 /// The size range of one large value, in bytes.
 const VALUE_SIZE: RangeInclusive<usize> = 50_000..=250_000;
-/// The total bytes of a burst when there is no bottleneck. It is modest, because the watchers keep all values in memory
-/// until the end of the run.
+/// The size of a burst in bytes, if there is no bottleneck. The size is modest, because the watch clients keep all
+/// values in memory until the end of the run.
 const BURST_BYTES: usize = 4_000_000;
-/// The bytes per second of a narrow link or a slow disk. With such a bottleneck, a burst has as many bytes as pass it
-/// in one second.
+/// The bytes per second of a narrow link or a slow disk. A burst is then sized to take one second at this rate.
 const BOTTLENECK_RATE: RangeInclusive<u64> = 1_000_000..=2_500_000;
 
 /// Writes many large values at once.
@@ -37,7 +37,7 @@ pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> 
     let (_, summary) = write_burst(cluster, rate as usize)?;
     match cluster.relay.stats().throttled_bytes - before {
         0 => no_effect("nothing was sent"),
-        bytes => took_effect(format!("{bytes} bytes passed links of {} kB/s; {summary}", rate / 1000)),
+        bytes => took_effect(format!("{bytes} bytes crossed links limited to {} kB/s; {summary}", rate / 1000)),
     }
 }
 

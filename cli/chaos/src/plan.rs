@@ -50,9 +50,9 @@ pub enum Fault {
     ClockJump,
     /// Many large values are written at once.
     Burst,
-    /// A burst is written over throttled links.
+    /// Many large values are written at once, over throttled links.
     NarrowLink,
-    /// A burst is written to throttled disks.
+    /// Many large values are written at once, to throttled disks.
     SlowDisk,
 }
 

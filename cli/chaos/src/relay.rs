@@ -1,14 +1,15 @@
-//! A TCP proxy between the members that can delay, limit, hold back and drop bytes, and close connections.
+//! The relay: a TCP proxy for each pair of members. It can delay, throttle, hold back and drop bytes, and it can close
+//! connections.
 //!
 //! ```text
-//! n2 (dials the lower id) --> relay of the pair --> n0
+//! n2 (dials the lower id) --> proxy of the pair --> n0
 //!                  link 2->0: read | queue | write
 //!                  link 0->2: write | queue | read
 //! ```
 //! Each pair of members has one connection, and a link is one direction of it, with its own [`LinkConditions`]. A link
 //! delays bytes (in order, like TCP), limits the bandwidth, *holds* bytes back until the conditions change, or *drops*
-//! them. A connection cannot continue after dropped bytes: as soon as the link stops dropping, the connection is
-//! closed, and the members reconnect.
+//! them. A connection cannot continue after dropped bytes. So when the link would pass bytes again, the proxy closes
+//! the connection instead, and the members reconnect.
 //!
 //! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. When the queue is full, the proxy
 //! stops reading, and TCP slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like
@@ -195,14 +196,16 @@ pub struct Relay {
     pairs: Vec<Arc<PairProxy>>,
 }
 
-/// The proxy for two members. The member with the higher id is the dialer.
+/// The proxy for two members. The member with the higher id (the dialer) connects to the other one (the listener).
 #[derive(Debug)]
 struct PairProxy {
+    /// The id of the member that connects.
     dialer: usize,
+    /// The id of the member that accepts the connection.
     listener: usize,
-    /// The address that the dialer connects to.
+    /// The proxy's own address, to which the dialer connects.
     address: SocketAddr,
-    /// The real address of the member that is dialed, whose id is `listener`.
+    /// The listener's real address, to which the proxy connects.
     target: SocketAddr,
     /// From dialer to listener, and back.
     links: [Arc<Link>; 2],
@@ -244,7 +247,7 @@ impl Relay {
         Ok(Self { pairs })
     }
 
-    /// The address at which `dialer` reaches `listener`, which has the lower id.
+    /// The address of the proxy through which member `dialer` reaches member `listener`. The listener has the lower id.
     pub fn address(&self, dialer: u8, listener: u8) -> SocketAddr {
         self.pair(dialer, listener).address
     }
@@ -255,12 +258,12 @@ impl Relay {
         pair.links[usize::from(pair.dialer != usize::from(from))].set(conditions);
     }
 
-    /// Resets all links to normal conditions, but with this bandwidth. `None` means no limit.
+    /// Limits the bandwidth of every link, and removes all other faults from the links. `None` means no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) {
         self.links().for_each(|link| link.set(LinkConditions { bytes_per_second, ..LinkConditions::default() }));
     }
 
-    /// Resets all links to normal conditions.
+    /// Removes all faults and bandwidth limits from the links.
     pub fn heal(&self) {
         self.limit(None);
     }

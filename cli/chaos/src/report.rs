@@ -63,7 +63,7 @@ pub struct Report {
     pub saved_in: Option<PathBuf>,
 }
 
-/// How often one fault was tried and how often it took effect, and the text of its last outcome.
+/// For one kind of fault: how often it was tried, how often it took effect, and the text of its last outcome.
 struct FaultSummary<'r> {
     tried: usize,
     took_effect: usize,
@@ -134,10 +134,10 @@ impl Report {
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
              operations done through etcd's protocol: {done_through_etcd}\n\
-             longest time without an answer: {}{gap_cause}; after the end of a fault: {}\n\
-             keys that were acknowledged and never written again: {}\n\
-             changes that a watch at each member got: {}\n\
-             locks taken: {lock_holds}; writes after their release, all refused: {refused_writes}; leases: {leases}\n\
+             longest time without an answer: {}{gap_cause}; longest recovery after a fault: {}\n\
+             write-once keys whose put was acknowledged: {}\n\
+             changes that every watch received: {}\n\
+             locks taken: {lock_holds}; writes under a released lock, all refused: {refused_writes}; leases: {leases}\n\
              history: {}\n",
             self.nodes,
             self.faults_tried(),

@@ -79,7 +79,7 @@ fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
     root.canonicalize().map_err(directory_error)
 }
 
-/// Starts the relay, the members and the clients, and waits for the first leader.
+/// Starts the relay (a TCP proxy between the members), the members and the clients, and waits for the first leader.
 fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
     let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
     members.start()?;
@@ -116,7 +116,8 @@ fn inject_faults(
     Ok(())
 }
 
-/// Injects one fault and ends it. Half of the process faults happen on a slow network.
+/// Injects one fault and ends it. In half of the cases, a process fault (such as a kill) is combined with a slow
+/// network.
 fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     if fault.is_process_fault() && cluster.rng.random_bool(0.5) {
         network_faults::slow_all_links(cluster);
@@ -201,8 +202,8 @@ fn evaluate(
     Ok(report)
 }
 
-/// Checks the history of the clients. The check is skipped if the watches have failed, because the watched changes are
-/// needed to filter out the effects of locks and leases.
+/// Checks the history of the clients. The check is skipped if the watches have reported a violation: the changes that
+/// the watches saw are needed to remove the effects of the lock and lease clients from the history.
 fn check_client_history(observed: &Observations) -> Result<String, String> {
     if let Err(why) = &observed.watched {
         return Ok(format!("not checked: {why}"));

@@ -1,4 +1,5 @@
-//! The cluster under test: its members, network, load, random numbers and clock, and the checks between two faults.
+//! The cluster under test, with its members, network and client load. This module also holds the run's random number
+//! generator and clock, and the checks that run between two faults.
 
 use crate::{
     load::Load,
@@ -22,12 +23,12 @@ use std::{
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Span = Span::millis(50);
-/// How soon clients must get answers again once a fault has ended and all members are running. It also limits the wait
-/// for a member to exit.
+/// How soon clients must get answers again once a fault has ended and all members are running. The same timeout limits
+/// the wait for a member to exit.
 pub const ANSWER_TIMEOUT: Span = Span::secs(20);
 /// How soon every member must catch up and repair its lost records.
 pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
-/// After this many answers the cluster counts as available again.
+/// After a fault, the cluster counts as available again once clients have received this many answers.
 const ANSWERS_MIN: u64 = 20;
 
 /// The state that all fault injectors share.
@@ -112,7 +113,7 @@ impl TestCluster {
         leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))
     }
 
-    /// The name of a member for reports, which also says whether it is the leader.
+    /// Names a member for reports. The text also says whether the member is the leader.
     pub fn describe(&self, id: u8) -> String {
         if self.members.leader() == Some(id) { format!("n{id}, the leader") } else { format!("n{id}") }
     }
@@ -180,7 +181,7 @@ impl TestCluster {
             self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, target_index))?;
         }
         self.members.check().map_err(violation)?;
-        if self.load.has_ended() { Err(system_error("continue", "a client has ended")) } else { Ok(()) }
+        if self.load.has_ended() { Err(system_error("continue", "a client thread has ended early")) } else { Ok(()) }
     }
 
     /// The highest commit index that a member reports.

@@ -1,7 +1,7 @@
 //! One client per member watches all keys, starting at the first revision, while faults are injected.
 //!
-//! At the end these clients must have seen the same changes in the same order, including every acknowledged write
-//! exactly once.
+//! At the end these clients must have seen the same changes in the same order. Every acknowledged write must occur
+//! exactly once among those changes.
 
 use crate::claim_rules::WatchedChanges;
 use iosdb::exit::CommandError;

@@ -20,7 +20,7 @@ const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 const FLAGS: &str = "--headless --no-sandbox --disable-gpu --no-first-run --no-proxy-server --no-startup-window \
                      --disable-background-networking --disable-component-update --disable-dev-shm-usage \
                      --disable-extensions --remote-debugging-pipe";
-/// Generous, because a browser is slow on a busy machine.
+/// How long to wait for an answer or a condition. The time is generous, because a browser is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running Chromium. An uncaught exception or violation of the content security policy fails the test.
@@ -28,7 +28,7 @@ pub struct Browser {
     process: Process,
     messages: Receiver<Value>,
     last_id: u64,
-    /// The tab that gets the commands.
+    /// The DevTools session id of the tab that gets the commands.
     pub tab: Value,
     pub clicks: usize,
     _home: TempDir,
@@ -97,14 +97,14 @@ impl Browser {
         assert!(result["errorText"].is_null(), "{url}: {result}");
     }
 
-    /// Opens another view of the console, and waits until all its data is drawn.
+    /// Opens the page of the console at `address`, such as `/keys`, and waits until the page has drawn all its data.
     pub fn view(&mut self, address: &str) {
         self.wait("document.querySelector('main').id");
         self.run(&format!("window.previous = document.querySelector('main'); location.hash = {}", json!(address)));
         self.wait("!previous.isConnected && document.querySelector('main').ariaBusy == 'false'");
     }
 
-    /// The value of a script, or null if it fails.
+    /// Runs a script in the current tab. Returns its value, or null if the script fails.
     pub fn run(&mut self, script: &str) -> Value {
         let parameters = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
         self.send("Runtime.evaluate", parameters)["result"]["value"].take()
@@ -126,7 +126,7 @@ impl Browser {
     }
 
     /// Clicks an element that matches `selector` and shows `text`, once it is enabled and not covered.
-    /// One script both checks and clicks, because a live view could move the element between two scripts.
+    /// One script both checks and clicks, because the page may update itself and move the element between two scripts.
     #[track_caller]
     pub fn click(&mut self, selector: &str, text: &str) {
         let click = "it => {

@@ -20,11 +20,11 @@ fn console_of(cluster: &Cluster, id: u8) -> String {
     format!("http://{}/ui", cluster.client_address(id))
 }
 
-/// Starts at the overview, and asserts that `answer` needs at most three clicks.
-fn within_three_clicks(browser: &mut Browser, answer: impl FnOnce(&mut Browser)) {
+/// Opens the overview page, runs `find_answer`, and asserts that `find_answer` has used at most three clicks.
+fn within_three_clicks(browser: &mut Browser, find_answer: impl FnOnce(&mut Browser)) {
     browser.view("/overview");
     browser.clicks = 0;
-    answer(browser);
+    find_answer(browser);
     assert!(browser.clicks <= 3, "{} clicks", browser.clicks);
 }
 
@@ -87,6 +87,7 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
     browser.visit(&console_of(&cluster, leader));
     browser.expect(".figure", "3 of 3 members up");
+    // `new_tab` switches to the new tab, and returns the previous one.
     let leader_tab = browser.new_tab(&console_of(&cluster, follower));
     browser.expect(".figure", "3 of 3 members up");
 
@@ -129,14 +130,14 @@ fn the_second_of_two_editors_sees_the_conflict() {
     browser.fill("value", "mine");
 
     let address = browser.run("location.href");
-    let first = browser.new_tab(address.as_str().unwrap());
+    let first_tab = browser.new_tab(address.as_str().unwrap());
     browser.click("button", "Edit");
     browser.fill("value", "theirs");
     browser.click("dialog button", "Save");
     browser.expect(".value", "theirs");
 
-    browser.tab = first;
-    // The page behind the editor shows the new value, but the editor keeps the revision at which it was opened.
+    browser.tab = first_tab;
+    // The page behind the editor shows the new value, but the editor still has the revision that it first loaded.
     browser.expect(".value", "theirs");
     browser.click("dialog button", "Save");
     browser.expect("dialog del", "theirs");
@@ -168,9 +169,10 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     const MARKUP: &str = r#""><img src=x onerror=hacked=1>"#;
     let cluster = Cluster::start(1, "");
     let address = cluster.client_address(cluster.leader());
-    let (script, agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
+    let (script, user_agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
     let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    let put = |key: &str, value: &[u8]| assert_eq!(ask(address, &format!("PUT /keys/{key}"), &agent, value).0, 200);
+    let put =
+        |key: &str, value: &[u8]| assert_eq!(ask(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200);
     cluster.ios(&["role", "add", "any"]);
     cluster.ios(&["role", "grant", "any", "read", MARKUP]);
     let _clients = [&["lock", MARKUP, "--", "sleep", "600"][..], &["watch", MARKUP]]
@@ -180,7 +182,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     put("%ff%00&%23", b"\xff\0\r\n");
     let mut browser = Browser::open(&console_of(&cluster, 0));
     browser.resize(360);
-    let views = [
+    let pages = [
         ("/overview", "1 of 1 member up"),
         ("/keys", r"\xe2\x80\xaetxt.exe"),
         ("/keys?search=onerror", MARKUP),
@@ -199,12 +201,12 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
         ("/access", MARKUP),
         ("/constructor", "No such page"),
     ];
-    for (view, text) in views {
-        put(&key, json!([script, view.len()]).to_string().as_bytes());
-        browser.view(view);
+    for (page, text) in pages {
+        put(&key, json!([script, page.len()]).to_string().as_bytes());
+        browser.view(page);
         browser.expect("main", text);
-        assert_eq!(browser.run("!window.hacked && !document.querySelector('main img, main script')"), true, "{view}");
-        assert_eq!(browser.run("document.documentElement.scrollWidth <= innerWidth"), true, "{view}");
+        assert_eq!(browser.run("!window.hacked && !document.querySelector('main img, main script')"), true, "{page}");
+        assert_eq!(browser.run("document.documentElement.scrollWidth <= innerWidth"), true, "{page}");
     }
     browser.view("/keys");
     browser.click(".node a", r"\xff\x00&#");
@@ -232,7 +234,7 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
     let mut browser = Browser::open(&console_of(&cluster, 0));
     browser.expect(".figure", "1,000,000");
     let log_length = cluster.log(0).len();
-    let views = [
+    let pages = [
         ("/overview", "1,000,000"),
         ("/keys", "1,000,000 keys"),
         ("/keys?order=history", "tree/"),
@@ -247,17 +249,17 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
         ("/clients", "Busiest clients"),
         ("/access", "ios:monitor"),
     ];
-    let medians = views.map(|(view, text)| {
+    let medians = pages.map(|(page, text)| {
         let mut times = [(); 3].map(|()| {
             browser.view("/nothing");
             let started = Instant::now();
-            browser.view(view);
+            browser.view(page);
             browser.expect("main", text);
             started.elapsed()
         });
         times.sort();
-        println!("{view}: {times:.2?}");
-        (times[1], view)
+        println!("{page}: {times:.2?}");
+        (times[1], page)
     });
     let log = &cluster.log(0)[log_length..];
     assert!(!log.contains("slow request"), "{log}");

@@ -11,8 +11,8 @@ use crate::{
 use serde_json::json;
 use std::fs;
 
-fn enter_credentials(browser: &mut Browser, field: &str, user: &str, password: &str) {
-    browser.fill(field, user);
+fn enter_credentials(browser: &mut Browser, user_field: &str, user: &str, password: &str) {
+    browser.fill(user_field, user);
     browser.press(Key::Tab);
     browser.fill("password", password);
     browser.press(Key::Enter);
@@ -118,7 +118,7 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
         format!("fetch('{console}../{path}', {options}).then(response => response.type)")
     };
     let writes = [post("request", "put a 1"), post("v3/kv/put", r#"{"key": "Yg=="}"#)];
-    // Another port is another origin.
+    // A page on another port has another origin, so its writes must fail. The same writes succeed from the console.
     let console_tab = browser.new_tab(&format!("https://127.0.0.1:{}/livez", dev.http_port(0)));
     browser.expect("body", "ok");
     writes.iter().for_each(|write| assert_eq!(browser.run(write), "opaque"));

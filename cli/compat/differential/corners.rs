@@ -43,8 +43,8 @@ pub fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 impl Comparison {
-    /// Starts watches on the key `idle`, and returns their streams. Opens new streams for the rest of the test.
-    /// The key stays unchanged until [`Comparison::end_idle_streams`] checks the watches.
+    /// Starts watches on the key `idle`, and returns their streams (for Ios and for etcd). The rest of the test uses
+    /// new streams. The key stays unchanged until [`Comparison::end_idle_streams`] checks the watches.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
         self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS_REQUEST));
         for progress_notify in [false, true] {
@@ -87,6 +87,7 @@ impl Comparison {
         self.barrier();
     }
 
+    /// Tests a put that has two errors at once, and the order of keys with equal values in a range sorted by value.
     pub fn check_errors_and_ties(&mut self) {
         self.put(&PutRequest { ignore_value: true, lease: 99, ..put("missing", 0) });
         (0..40).for_each(|number| self.set(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));

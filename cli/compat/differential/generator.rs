@@ -1,4 +1,5 @@
-//! Random requests. They use few keys, values and leases, so that they conflict. Edge values are frequent.
+//! Generates random requests, which are sent to both etcd and Ios. The requests use only a few keys, values and leases,
+//! so that they often conflict. Boundary values are frequent.
 
 use bytes::Bytes;
 use iosdb_gateway::messages::{
@@ -64,7 +65,7 @@ impl Generator {
         choices[self.random.random_range(0..choices.len())]
     }
 
-    /// The result of `draw` with probability 1/`count`, otherwise the default.
+    /// Returns the result of `draw` with probability 1/`count`, and the default value of `T` otherwise.
     fn sometimes<T: Default>(&mut self, count: i64, draw: impl FnOnce(&mut Self) -> T) -> T {
         if self.one_in(count) { draw(self) } else { T::default() }
     }
@@ -183,8 +184,8 @@ impl Generator {
         TxnRequest { compare, success: branch(self), failure: branch(self) }
     }
 
-    /// A transaction with one compare or one operation, in any branch at any depth. That part alone decides whether
-    /// the transaction is authorized.
+    /// A transaction that contains just one compare or one operation, in any branch and at any depth of nesting. That
+    /// compare or operation alone decides whether the transaction is authorized.
     pub fn transaction_with_one_part(&mut self) -> TxnRequest {
         let request = match self.below(6) {
             0 => return TxnRequest { compare: vec![self.compare()], ..Default::default() },
@@ -198,7 +199,8 @@ impl Generator {
         transaction
     }
 
-    /// A random permission. Its `range_end` may use any notation, and may sort before its key.
+    /// A random permission. Its `range_end` may be empty (a single key), `\0` (no upper bound), or any key, even one
+    /// that sorts before `key`.
     pub fn permission(&mut self) -> Permission {
         let key = if self.one_in(4) { self.pick(&KEYS[..3]).into() } else { self.key() };
         Permission { perm_type: self.pick(&[0, 1, 2, 2]), key, range_end: self.range_end() }

@@ -40,7 +40,7 @@ use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../docs/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
-const ANSWERS: &str = "## Differences in single answers";
+const ANSWERS_HEADING: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -52,9 +52,9 @@ struct Comparison {
     streams: [Stream; 2],
     generator: Generator,
     users: Users,
-    /// The ids of the open watches. Watch 0 is never cancelled, and sees every change.
+    /// The ids of the open watches. The watch with id 0 is never cancelled, and sees every change.
     watches: BTreeSet<i64>,
-    /// The highest start revision of a watch so far.
+    /// The highest start revision of any watch so far.
     start_revision_max: i64,
     /// How often each listed difference has occurred.
     differences: BTreeMap<&'static str, usize>,
@@ -248,8 +248,8 @@ impl Comparison {
         }
     }
 
-    /// Compacts both servers. No events may be in flight: if some were, etcd would lose their previous key-value pairs
-    /// (`prev_kv`).
+    /// Compacts both servers. The caller must ensure that no watch events are in flight, because etcd would deliver
+    /// such events without their previous key-value pairs (`prev_kv`).
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };
         if self.call_expecting_equal::<CompactionResponse>("KV/Compact", &request) {
@@ -285,7 +285,8 @@ impl Comparison {
         etcd.unwrap_or_default().leases.iter().map(|lease| lease.id).collect()
     }
 
-    /// Compares all events so far, all keys at the current and at the oldest revision, and all leases.
+    /// Compares the servers' watch events so far, their leases, and their keys at both the current and the oldest
+    /// revision.
     fn compare_whole_state(&mut self) {
         self.barrier();
         self.range(&all_keys());
@@ -407,5 +408,5 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     println!(
         "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
     );
-    assert_listed(differences, ANSWERS);
+    assert_listed(differences, ANSWERS_HEADING);
 }

@@ -1,7 +1,8 @@
 //! Differential tests with authentication: users make the requests, and their roles change at random.
 //!
-//! If only one server denies a request, that must be a known difference. `root` then repeats the request on that
-//! server, so that the states stay equal, and all later answers can be compared too.
+//! A *verdict* is a server's decision to allow or deny a request. If only one server denies a request, that must be a
+//! known difference. `root` then repeats the request on that server, so that the states stay equal, and all later
+//! answers can be compared too.
 
 use super::{
     Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_listed, corners::watch_all, env_number, generator::operation,
@@ -31,7 +32,7 @@ const REVOKE: &str = "Lease/LeaseRevoke";
 pub struct Users {
     /// The user who makes the calls.
     current: usize,
-    /// The token of each user at both servers.
+    /// For each user, the token from Ios and the token from etcd.
     tokens: Vec<[String; 2]>,
     /// For each lease, the user who created it.
     owners: BTreeMap<i64, usize>,
@@ -139,7 +140,7 @@ impl Comparison {
         }
     }
 
-    /// Calls a method of `Auth` whose answer has only a header.
+    /// Calls a method of `Auth` whose answer has only a header. Returns whether the call has succeeded.
     fn manage(&mut self, method: &str, request: &(impl Message + std::fmt::Debug)) -> bool {
         self.call_expecting_equal::<pb::AuthEnableResponse>(&format!("Auth/{method}"), request)
     }
@@ -224,7 +225,8 @@ impl Comparison {
         }
     }
 
-    /// Creates and cancels a watch in the user's own streams, and compares whether the two servers allow the watch.
+    /// Creates and cancels a watch in the user's own streams, and checks that both servers allow it or both deny it,
+    /// except for known differences.
     fn random_watch_verdict(&mut self, streams: &mut [Stream; 2]) {
         let create = WatchCreateRequest { start_revision: 1 << 40, watch_id: 1, ..self.generator.watch() };
         let request = RequestUnion::CreateRequest(create.clone());
@@ -316,9 +318,9 @@ fn authorization_differs_from_etcd_only_as_documented() {
     println!("seed {seed}: allowed and denied: {verdicts:?}; differences: {differences:#?}");
     for method in [RANGE, PUT, DELETE, TXN, "Watch/Watch", KEEP_ALIVE, REVOKE] {
         let [allowed, denied] = verdicts[method];
-        assert!(10 * allowed.min(denied) > allowed + denied, "{method} has nearly always the same verdict");
+        assert!(10 * allowed.min(denied) > allowed + denied, "{method} nearly always gets the same verdict");
     }
-    let answer_differences = super::listed_differences(super::ANSWERS);
+    let answer_differences = super::listed_differences(super::ANSWERS_HEADING);
     differences.retain(|name, _| !answer_differences.contains(name));
     assert_listed(differences, "## Differences in verdicts");
 }

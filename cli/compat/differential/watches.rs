@@ -1,4 +1,5 @@
-//! One watch stream per server. Events arrive asynchronously, so they are collected and compared at barriers.
+//! Compares the watches of Ios and etcd, with one watch stream to each server. Events arrive asynchronously, so they
+//! are collected, and then compared at a *barrier*: a point at which the test waits until every watch has caught up.
 
 use super::{Comparison, normalize_identity, server::Server};
 use crate::fixture::TIMEOUT;
@@ -31,7 +32,7 @@ pub struct Stream {
     watch_revisions: BTreeMap<i64, i64>,
     /// The revision in the last response to a progress request.
     pub progress_revision: i64,
-    /// Number of progress notifications for single watches.
+    /// The number of progress notifications that were addressed to one watch, rather than to the whole stream.
     pub progress_notifications: usize,
 }
 
@@ -87,7 +88,7 @@ impl Stream {
         }
         let watch_revision = self.watch_revisions.entry(id).or_default();
         let is_new = |event: &Event| *watch_revision < revision_of(event) && revision_of(event) <= revision;
-        assert!(response.events.iter().all(is_new), "watch {id} had reached {watch_revision}, and gets {response:?}");
+        assert!(response.events.iter().all(is_new), "watch {id} was at {watch_revision}, but got {response:?}");
         let Some(last) = response.events.last() else {
             self.progress_notifications += 1;
             return *watch_revision = revision;
@@ -106,7 +107,8 @@ impl Stream {
 }
 
 impl Comparison {
-    /// Waits for one server's next control response, which reports that a watch was created or canceled.
+    /// Waits for one server's next control response, which reports that a watch was created or canceled. `side` is 0
+    /// for Ios and 1 for etcd.
     pub fn next_control(&mut self, side: usize, request: &RequestUnion) -> WatchResponse {
         let what = format!("the answer of server {side} to {request:?}");
         self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());

@@ -40,12 +40,14 @@ struct Answer {
     body: String,
 }
 
-/// An HTTP client: a program with its first arguments, the URL of a member, and the HTTP version that the program must
-/// negotiate.
+/// An HTTP client that runs as an external program.
 #[derive(Debug)]
 struct Client {
+    /// The name of the program, followed by the arguments that all its requests share.
     program: Vec<String>,
+    /// The base URL of a member.
     url: String,
+    /// The HTTP version that the program must negotiate.
     version: &'static str,
     /// File paths: the CA certificate, optionally followed by a client certificate and its key.
     certificate_files: Vec<String>,

@@ -1,4 +1,7 @@
 //! Tests of the documentation pages whose commands run on several machines.
+//!
+//! `claimed(page)` returns the code blocks that the page marks with the name of the running test, and
+//! `Terminal::follow` runs such a block.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
 use crate::{
@@ -7,7 +10,7 @@ use crate::{
 };
 use std::fs;
 
-/// The operator's terminal, and one on each of three machines.
+/// The operator's terminal, and a terminal on each of three machines.
 struct Site {
     operator: Terminal,
     machines: Vec<Terminal>,
@@ -43,7 +46,7 @@ impl Site {
     }
 }
 
-/// Gives a machine its own `/etc` with the user and the files of the Debian package.
+/// Gives a machine its own `/etc`, and creates the user `ios` and the files that the Debian package would install.
 fn install_package(machine: &mut Terminal) {
     machine.run("cp -a /etc etc && mount --bind etc /etc && mkdir -p /etc/ios && unset IOS_CONFIG");
     machine.run("id ios || useradd --system --user-group ios");
@@ -138,8 +141,8 @@ fn disasters_page_replaces_lost_disks() {
 
     site.machines[2].run(lose_disk);
     site.machines[2].follow(&replace.replace(" --replace", ""));
-    // Skip the expected lines that end in "ago". The time since the loss varies, and so do its wording and the lag of
-    // the silent member.
+    // Skip the expected lines that end in "ago". They describe the member that lost its disk, and vary between runs in
+    // the elapsed time, in the wording of that time, and in the member's lag.
     let lines = by_hand.lines().map(|line| if line.ends_with(" ago") { "..." } else { line });
     site.operator.follow(&lines.collect::<Vec<_>>().join("\n"));
     site.operator.run("ios health --wait && [ \"$(disk)\" != \"$second\" ]");

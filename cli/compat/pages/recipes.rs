@@ -1,4 +1,6 @@
-//! The tour and the recipes, each on the cluster of `ios dev`.
+//! Runs the commands in `docs/ten-minutes.md` and in the documented recipes, each page on a cluster from `ios dev`.
+//!
+//! [`claimed`] returns the code blocks that a page marks with the name of the running test.
 
 use super::terminal::Terminal;
 use crate::{
@@ -86,7 +88,8 @@ fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
     terminal.follow("$ ios put jobs/ 4 --sequential > /dev/null\n$ ios count jobs/\n0");
 }
 
-/// Takes most of a minute, because Patroni's shortest possible lease lasts 20 seconds.
+/// Takes most of a minute, because Patroni's shortest possible lease lasts 20 seconds. The prefix `release_` keeps this
+/// test out of the ordinary CI run.
 #[test]
 fn release_patroni_fails_over() {
     tool("patroni");

@@ -1,4 +1,7 @@
-//! Runs the examples on the pages that are not recipes. Examples that need more than one machine are left out.
+//! Runs the examples on the reference pages in `docs/`. Examples that need more than one machine are left out.
+//!
+//! `claimed` returns the code blocks that a page marks with the name of the running test. `Terminal::follow` types a
+//! block into a shell, and checks the results.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
 use crate::{fixture::pages::claimed, network::Network};
@@ -37,7 +40,7 @@ fn quorums_page_example_works() {
 
 #[test]
 fn monitoring_page_finds_a_dead_member() {
-    let [healthy, sick] = claimed("docs/monitoring.md");
+    let [healthy, degraded] = claimed("docs/monitoring.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.run(SLOW_ELECTIONS);
     terminal.start_cluster();
@@ -45,8 +48,9 @@ fn monitoring_page_finds_a_dead_member() {
     terminal.follow(&healthy);
     let pid = terminal.pid_of(2);
     terminal.run(&format!("kill -9 {pid}"));
-    // The printed command repeats the settings that the member had in its environment.
-    terminal.follow(&sick.replace("ios serve", &format!("{} ios serve", SLOW_ELECTIONS.trim_start_matches("export "))));
+    // The output shows how to restart the dead member. That command includes the member's environment variables.
+    let settings = SLOW_ELECTIONS.trim_start_matches("export ");
+    terminal.follow(&degraded.replace("ios serve", &format!("{settings} ios serve")));
 }
 
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.

@@ -16,7 +16,8 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Commands that contain one of these strings run until they are stopped. A person would run them in a second terminal.
+/// Commands that contain one of these strings run until they are stopped, so they count as servers here. A person would
+/// run them in a second terminal.
 const SERVERS: [&str; 6] = ["ios dev", "ios serve", "ios watch", " --follow ", " --every ", "curl -N"];
 /// These commands only read. They are repeated until they print what the page shows, because a test types faster than
 /// background processes work.
@@ -27,12 +28,12 @@ const VARYING: [&str; 9] =
     ["ios status", "ios doctor", "ios member", "ios history", "ios diff", "ios watch", "/v3/", "curl -i", "ios backup"];
 /// In commands, these paths are replaced by paths inside the terminal's temporary directory.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/var/lib", "/var/backups/ios", "/usr/local/bin"];
-/// The longest wait is that for a new database of Patroni on a busy machine.
+/// The timeout of every wait. It must cover the slowest step: Patroni creating a new database on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// A command after which members wait longer before they start an election.
 pub const SLOW_ELECTIONS: &str = "export IOS_TIMING_ELECTION_TIMEOUT=3s";
 
-/// A `bash` in an empty directory. It is the first process of a PID namespace, so all its descendants end with it.
+/// A `bash` in an empty directory. The shell has its own PID namespace, so all its descendants end when the shell ends.
 pub struct Terminal {
     shell: Process,
     directory: TempDir,
@@ -40,7 +41,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// A terminal on the machine of the test, which must have [entered](Network::enter) a network.
+    /// A terminal on the machine where the test runs. The test must have [entered](Network::enter) a network.
     pub fn open(_: &Network) -> Self {
         Self::start(tool("unshare"), &[])
     }
@@ -67,13 +68,13 @@ impl Terminal {
         unshare.env("PATH", format!("{}:{}", programs.display(), search_path().display()));
         unshare.env("HOME", root).env("TMPDIR", root).env("no_proxy", "*").env("NO_PROXY", "*");
         unshare.env("IOS_TIMEOUT", "20s").env("ETCDCTL_DIAL_TIMEOUT", "20s").env("ETCDCTL_COMMAND_TIMEOUT", "20s");
-        // The mount makes the program reachable for users who may not enter its real directory. The outer `sh` does
-        // not `exec` the wrapper: `--kill-child` stops working for a process that changes its user.
+        // The mount makes `ios` reachable for users who may not enter its real directory. The outer `sh` does not
+        // `exec` the wrapper, because `--kill-child` stops working for a process that changes its user.
         let script = format!("mount --bind \"$0\" usr/local/bin/ios && {} bash; exit", wrapper.join(" "));
         unshare.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", &script, IOS]);
         let shell = Process::start(unshare.current_dir(root).stdin(Stdio::piped()));
         let mut terminal = Self { shell, directory, command_count: 0 };
-        // On a terminal, curl shows no progress meter.
+        // On a real terminal, curl would show no progress meter. Here its output goes to a file, so turn the meter off.
         terminal.run("echo no-progress-meter > .curlrc");
         terminal
     }
@@ -128,7 +129,7 @@ impl Terminal {
         self.run("ios health --wait");
     }
 
-    /// Makes n0 the leader, as the pages show it. With [`SLOW_ELECTIONS`], it stays the leader on a busy machine.
+    /// Makes n0 the leader, as on the pages. With [`SLOW_ELECTIONS`], n0 stays the leader even on a busy machine.
     pub fn elect_n0(&mut self) {
         // The transfer fails if n0 leads already.
         self.run("ios health --wait");
@@ -167,14 +168,15 @@ impl Terminal {
             self.expect(command, expected, server_output.as_deref());
             running.extend(server_output.map(|output| (command, expected, output)));
         }
-        // A background command prints nothing at first. Without this check, a page that omits its output would pass
-        // on most runs, and fail only if the command starts quickly.
+        // Compare the output of background commands again, because they print nothing at first. Otherwise a page that
+        // omits such a command's output would pass on most runs, and fail only if the command starts quickly.
         for (command, expected, output) in running {
             self.expect(command, expected, Some(&output));
         }
     }
 
-    /// Compares the output of a command with the page. Runs the command, unless it already writes to `server_output`.
+    /// Compares the output of a command with the page. Runs the command, unless it is already running in the
+    /// background. In that case `server_output` is the file with its output.
     fn expect(&mut self, command: &str, expected: &str, server_output: Option<&Path>) {
         let started = Instant::now();
         let is_repeatable = server_output.is_some() || READS.iter().any(|read| command.starts_with(read));
@@ -187,8 +189,8 @@ impl Terminal {
             if matches(&words(&shown, varies), &words(&printed, varies)) && (code == 0 || !expected.is_empty()) {
                 return;
             }
-            let goes_on = is_repeatable && started.elapsed() < PATIENCE;
-            assert!(goes_on, "`{command}` exits with {code}, and prints:\n{printed}\nThe page shows:\n{expected}");
+            let may_retry = is_repeatable && started.elapsed() < PATIENCE;
+            assert!(may_retry, "`{command}` exits with {code}, and prints:\n{printed}\nThe page shows:\n{expected}");
             thread::sleep(Duration::from_millis(100));
         }
     }
@@ -209,7 +211,7 @@ impl Drop for Terminal {
     }
 }
 
-/// The text of a file, without the notices of `ios lock` and `ios register` that a busy machine causes.
+/// The text of a file, without the retry notices that `ios lock` and `ios register` print on a busy machine.
 fn text_of(path: &Path) -> String {
     let is_retry = |line: &str| line.contains("trying again") || line.ends_with(" is registered again\n");
     let bytes = fs::read(path).unwrap_or_default();
@@ -220,8 +222,8 @@ fn is_server(command: &str) -> bool {
     command.ends_with(" &") || SERVERS.iter().any(|part| command.contains(part))
 }
 
-/// Returns the expected output. That is normally `page`. But the load of other tests can cause findings of
-/// `ios doctor`. If `printed` has such a finding, the result also allows further findings and a different summary line.
+/// Returns the expected output, which is normally `page`. But under the load of other tests, `ios doctor` may report
+/// extra findings. If `printed` has such a finding, the result allows further findings and a different summary line.
 fn allow_for_load(page: &str, printed: &str) -> String {
     if !LOAD_FINDINGS.iter().any(|finding| printed.contains(finding)) {
         return page.to_owned();

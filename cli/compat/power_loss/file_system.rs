@@ -1,9 +1,9 @@
 //! A model of a file system in which data and names are durable only after a sync.
 //!
 //! Every change belongs to one inode, and only a sync of that inode makes the change durable. Data and length belong to
-//! the file, and a name belongs to its directory. A new file also needs a sync of its own, or the file may be lost even
-//! if its name is durable. A power loss keeps an arbitrary subset of the unsynced changes, and may keep only some
-//! sectors of an unsynced write. A rename is atomic.
+//! the file, and a name belongs to its directory. A new file must also be synced itself; otherwise the file may be lost
+//! even if its name is durable. An arbitrary subset of the unsynced changes survives a power loss, and an unsynced
+//! write may survive in only some of its sectors. A rename is atomic.
 
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -43,7 +43,8 @@ pub enum Effect {
 pub enum Survival {
     Lost,
     Kept,
-    /// The seed selects the sectors of a write that are kept. A change that is not a write is kept whole.
+    /// Only some sectors of a write are kept. The number is the random seed that selects them. A change that is not a
+    /// write is kept whole.
     Torn(u64),
 }
 

@@ -30,8 +30,8 @@ const N0: NodeId = NodeId(0);
 const DATA: &str = "var/lib/ios";
 /// With these settings, even a few writes fill a segment and cause a snapshot. Files get created, reused and removed.
 const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
-/// A *fact* is something that the user was told, and that must therefore survive a power loss. `DONE` is the fact that
-/// a command has exited successfully.
+/// The fact that a command has exited successfully. In these tests, a *fact* is something that the user was told, and
+/// that must therefore survive a power loss.
 const DONE: Option<&str> = Some("done");
 
 /// A one-member cluster, and a directory `root`. The test records all changes to the files below `root`.
@@ -96,13 +96,13 @@ fn value_of(key: &str) -> Vec<u8> {
     key.repeat(400).into_bytes()
 }
 
-/// The configuration of a [`Machine`].
+/// The genesis, which is the original configuration of the cluster of a [`Machine`].
 fn genesis() -> Configuration {
     Configuration::new(ConfigurationDraft { members: vec![N0], ..Default::default() }).unwrap()
 }
 
-/// The configuration after an operator has edited `[cluster]`. A member can start with it only if the genesis,
-/// which is the cluster's original configuration, is recorded on the member's disk.
+/// The configuration after an operator has edited `[cluster]`. A member can start with this configuration only if the
+/// genesis is recorded on the member's disk.
 fn edited_configuration() -> Configuration {
     Configuration::new(ConfigurationDraft { session_ttl: Span::secs(77), ..genesis().draft().clone() }).unwrap()
 }
@@ -112,7 +112,7 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
 }
 
 /// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. Two problems are tolerated, because
-/// the next start rewrites the files: a torn copy of the identity, and a torn genesis file.
+/// the next start rewrites the files: a torn copy in the identity file, and a torn genesis file.
 fn open(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));
@@ -156,7 +156,8 @@ fn assert_safe(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Checks `run` against power loss. Then, for each crash point, simulates a kill there, repeats `run` and checks again.
+/// Checks that `run` is safe if the power fails at any crash point (just before each sync completes, and at the end).
+/// Then, for each crash point, simulates a kill of the process there, repeats `run` and checks again.
 fn assert_safe_with_kills(
     mut recording: Recording,
     run: impl Fn(&mut Recording),
@@ -238,6 +239,7 @@ fn a_restore_is_complete_or_leaves_a_blank_directory() {
     });
 }
 
+/// `ios recover seal` marks a data directory so that no member starts from it again.
 #[test]
 fn a_sealed_member_keeps_its_data_and_never_starts_again() {
     let (machine, mut recording) = Machine::formatted(SMALL_FILES);
@@ -267,16 +269,16 @@ fn a_backup_replaces_the_old_backup_atomically() {
 }
 
 #[test]
-fn a_new_disk_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
+fn a_new_member_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     machine.cluster.leader();
     let (id, leader) = (machine.cluster.add_machine(), machine.cluster.client_address(0).to_string());
     let mut member = Running::start(&machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]));
-    eventually("the disk has joined", || machine.cluster.status(id).is_some_and(|status| status.leader.is_some()));
-    member.acknowledge("the disk may become a voter");
+    eventually("the member has joined", || machine.cluster.status(id).is_some_and(|status| status.leader.is_some()));
+    member.acknowledge("the new member may become a voter");
     machine.cluster.ios(&["member", "add", "1", "--force"]);
-    eventually("the disk votes", || !Directory::is_joining(&machine.root.join(DATA)));
+    eventually("the new member votes", || !Directory::is_joining(&machine.root.join(DATA)));
     recording.finish(member);
     assert_safe(&recording, |root, facts| {
         if facts.is_empty() && is_blank(root) {

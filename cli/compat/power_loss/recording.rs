@@ -19,7 +19,7 @@ use tempfile::NamedTempFile;
 
 /// The lock file holds only a process id and is never synced, so the model leaves it out.
 const LOCK: &str = "LOCK";
-/// How many random states are tried at each crash point. In them, each unsynced change is lost or torn.
+/// How many random states are tried at each crash point. In such a state, each unsynced change is lost or torn.
 const RANDOM_STATES: usize = 2;
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub struct Recording {
     descriptors: BTreeMap<usize, Descriptor>,
     /// The facts acknowledged to the user so far, each with the position at which that happened.
     acknowledgements: Vec<(usize, String)>,
-    /// Describes the first change that was not yet durable when its thread reported completion.
+    /// Describes the first change that was not yet durable when its thread reported completion. See `check_completion`.
     early_completion: Option<String>,
     /// Crash points before this position are left out.
     start: usize,
@@ -225,10 +225,11 @@ impl Recording {
         self.start = self.end + 1;
     }
 
-    /// The positions at which to crash: just before each sync completes, and at the end of the recording. These
-    /// suffice, because changes and acknowledgements only accumulate between two syncs. Take any state that a crash
-    /// between two crash points can leave. A crash at the later point can leave that state too, and all facts that
-    /// were acknowledged earlier must still survive.
+    /// The positions at which to crash: just before each sync completes, and at the end of the recording.
+    ///
+    /// These positions suffice. Between two syncs, unsynced changes and acknowledgements are added but never removed.
+    /// So if a crash between two crash points can leave some state, a crash at the later point can leave that state
+    /// too. And at the later point, the state is checked against at least the same acknowledged facts.
     fn crash_points(&self) -> BTreeSet<usize> {
         let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
         syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
@@ -309,8 +310,9 @@ impl Recording {
     }
 }
 
-/// The subsets of `count` unsynced changes to try as survivors: each prefix, each single change, all changes but one,
-/// and some random subsets. For up to three changes, this covers every subset.
+/// Chooses which of `count` unsynced changes survive a power loss. The patterns keep each prefix of the changes, each
+/// change alone, and all changes but one. For up to three changes, this covers every subset. A few more patterns lose
+/// or tear each change at random.
 fn survival_patterns(count: usize, seed: u64) -> BTreeSet<Vec<Survival>> {
     let pattern = |is_kept: &dyn Fn(usize) -> bool| {
         (0..count).map(|index| if is_kept(index) { Survival::Kept } else { Survival::Lost }).collect()

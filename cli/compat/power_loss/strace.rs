@@ -10,7 +10,8 @@ use std::{
 /// The calls that change or sync files, and those that end a thread. A `?` marks a call that some architectures lack.
 const CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,?mkdir,mkdirat,\
                      ?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
-/// Delays each group commit by 2 ms. If a reply is sent too early, the delay makes it arrive before the sync ends.
+/// Delays each `fdatasync`, and thus each group commit, by 2 ms. A reply that wrongly does not wait for its sync then
+/// arrives before the sync ends.
 const SLOW_SYNCS: &str = "inject=fdatasync:delay_enter=2000";
 
 /// A system call that has not failed.
@@ -21,7 +22,7 @@ pub struct Call {
     /// The return value. Zero for a call that does not return, such as `exit`.
     pub result: usize,
     /// `began_at` and `ended_at` are byte positions in the trace. `strace` stops a thread while it prints that thread's
-    /// call, so positions respect causality.
+    /// call, so if one call causes another, the cause has the lower position.
     pub began_at: usize,
     pub ended_at: usize,
 }
@@ -37,7 +38,7 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
     strace
 }
 
-/// Returns the calls in the order in which they ended. Byte positions in `trace` are counted from `position`.
+/// Returns the calls in the order in which they ended. `position` is the byte position at which `trace` begins.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
     let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
     for line in trace.lines() {
@@ -91,7 +92,7 @@ impl Call {
         data
     }
 
-    /// A numeric argument, counted from the last one.
+    /// The numeric argument at `index`, counted from the end: 0 is the last argument.
     pub fn number_from_end(&self, index: usize) -> usize {
         self.arguments.rsplit(", ").nth(index).unwrap().parse().unwrap()
     }

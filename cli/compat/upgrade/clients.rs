@@ -1,5 +1,5 @@
-//! The clients that run throughout an upgrade. A writer uses the current version of Ios, and a lock and a watch use the
-//! old version.
+//! The clients that run throughout an upgrade. The writer uses the current version of Ios. The lock holder and the
+//! watcher use the old version.
 
 use crate::{
     cluster::{Cluster, PASSWORD, ROOT_FILES},
@@ -93,10 +93,10 @@ impl Clients {
     }
 }
 
-/// Sends one member the transaction with which Kubernetes updates an object. The member translates it, so the entry in
-/// the log depends on the member's version. The value is so large that a link between members sends it in several
-/// pieces.
-pub fn transaction_of_etcd(cluster: &Cluster, id: u8) {
+/// Sends member `id` the etcd transaction that Kubernetes uses to update an object. The member translates the
+/// transaction into a log entry, so that entry depends on the member's version. The value is so large that a link
+/// between members sends it in several pieces.
+pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
     let key = STANDARD.encode(format!("app/object-{id}"));
     let modified = post(cluster, id, "range", &json!({ "key": key }))["kvs"][0]["mod_revision"].clone();
     let modified = modified.as_str().unwrap_or("0");

@@ -39,7 +39,7 @@ impl Cluster {
         self.ios(program, "health --wait");
     }
 
-    /// Stops all members. Fails if one has already exited, for example because its state differed from that of the
+    /// Stops all members. Fails if a member has already exited, for example because its state differed from that of the
     /// others.
     pub fn stop(mut self) {
         self.members.check().unwrap();

@@ -10,7 +10,7 @@ mod fixture;
 mod clients;
 mod cluster;
 
-use clients::{Clients, transaction_of_etcd};
+use clients::{Clients, send_etcd_transaction};
 use cluster::Cluster;
 use fixture::{IOS, eventually};
 use iosdb_core::NEWEST_LEVEL;
@@ -20,7 +20,8 @@ fn old_program() -> PathBuf {
     std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run").into()
 }
 
-/// Starts three members of the old program at its highest level, with TLS and the user `app`.
+/// Starts three members of the old program, with TLS and the user `app`. Raises the cluster's level, which limits the
+/// kinds of log entries, to the highest one that the old program supports.
 fn start_old_cluster(old: &Path) -> Cluster {
     let mut cluster = Cluster::new(old);
     cluster.members.members().iter().for_each(|member| member.format().unwrap());
@@ -44,17 +45,18 @@ fn replace_program(cluster: &mut Cluster, clients: &Clients, id: u8, program: &P
     eprintln!("n{id} runs {} after {} writes", program.display(), clients.writes());
 }
 
-/// Lets every member lead once, while all members take requests. So each program executes the entries of the other.
+/// Lets every member lead once, while all members take requests. So the old and the new program each execute log
+/// entries that the other program has written.
 fn rotate_leadership(cluster: &Cluster, clients: &Clients, old: &Path) {
     for (leader, program) in (0..3).zip([old, IOS.as_ref(), old]) {
         let (code, text) = cluster.try_ios(program, &format!("transfer --to {leader}"));
         assert!(code == 0 || text.contains("leads already"), "{text}");
-        (0..3).for_each(|id| transaction_of_etcd(cluster, id));
+        (0..3).for_each(|id| send_etcd_transaction(cluster, id));
         clients.await_writes(20);
     }
 }
 
-/// The user `app` can log in with its password, and has no more rights than before.
+/// Checks that the user `app` can log in with its password, and still cannot write outside its prefix.
 fn assert_rights(cluster: &Cluster) {
     let new = IOS.as_ref();
     cluster.ios(new, &format!("put app/login 1 --user app:{}", cluster::PASSWORD));
@@ -85,7 +87,7 @@ fn a_rolling_upgrade_loses_nothing() {
 fn a_backup_of_the_old_program_is_restored() {
     let (old, new) = (&old_program(), Path::new(IOS));
     let cluster = start_old_cluster(old);
-    (0..3).for_each(|id| transaction_of_etcd(&cluster, id));
+    (0..3).for_each(|id| send_etcd_transaction(&cluster, id));
     cluster.ios(old, "put app/leased value --ttl 1h");
     cluster.ios(old, "backup ios.backup");
     let keys = cluster.ios(old, "ls -o simple");

@@ -16,15 +16,16 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Fixed ports on a host dedicated to the member, such as one from [`unique_loopback_address`].
+    /// Addresses with fixed ports. No other member may use `host`; it can come from [`unique_loopback_address`].
     pub fn on_host(host: Ipv4Addr) -> Self {
         let [peer, client, http, etcd] = [7100, 7200, 7300, 7400].map(|port| (host, port).into());
         Self { peer, client, http, etcd }
     }
 
-    /// Free ports on 127.0.0.1, which is the only loopback address on some systems.
+    /// Addresses for `member_count` members, with free ports on 127.0.0.1, which is the only loopback address on some
+    /// systems.
     pub fn with_free_ports(member_count: u8) -> Result<Vec<Self>, LaunchError> {
-        // All ports stay bound until this function returns, so that none is returned twice.
+        // All ports stay bound until this function returns, so that no port is returned twice.
         let mut listeners = Vec::new();
         let mut next = || {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;

@@ -28,6 +28,7 @@ const CLIENT_VARIABLES: [&str; 5] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY", "
 #[derive(Debug)]
 pub struct MemberProcess {
     pub id: u8,
+    /// The address at which the member serves clients.
     pub client: SocketAddr,
     /// The certificates with which [`MemberProcess::status`] connects.
     pub tls: Option<Tls>,
@@ -115,13 +116,13 @@ impl MemberProcess {
         LaunchError(format!("n{} has ended ({}): {}", self.id, describe_exit(status), self.last_log_line()))
     }
 
-    /// Stops the process gracefully and waits for it. `None` if it is not running.
+    /// Stops the process gracefully and waits for it. Returns `None` if it is not running.
     pub fn stop(&mut self) -> Option<ExitStatus> {
         // `wait` closes the member's standard input, which tells it to stop.
         self.child.take()?.wait().ok()
     }
 
-    /// Kills the process and waits for it. `None` if it is not running.
+    /// Kills the process and waits for it. Returns `None` if it is not running.
     pub fn kill(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.kill().ok()?;
         self.stop()
@@ -133,7 +134,7 @@ impl MemberProcess {
         ask_status(Target { address: self.client.into(), tls: self.tls.clone() }, STATUS_TIMEOUT).ok()
     }
 
-    /// The log since the last start.
+    /// The text that the member has written to its log file since the last start.
     pub fn log(&self) -> String {
         let contents = fs::read(&self.log_file).unwrap_or_default();
         String::from_utf8_lossy(contents.get(self.log_offset..).unwrap_or_default()).into_owned()

@@ -57,7 +57,7 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("alarm", "an alarm clears when its cause is gone. To see all problems and their remedies: ios doctor"),
-    ("acl", "to give a user the keys with a prefix: ios user add NAME --prefix PREFIX"),
+    ("acl", "to give a user access to the keys with a prefix: ios user add NAME --prefix PREFIX"),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
     ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),
     ("endpoint hashkv", "members compare their states automatically. To see whether all is well: ios doctor"),
@@ -82,7 +82,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("set KEY VALUE xx", "to write only a key that exists: ios txn 'if version(KEY) > 0 then put KEY VALUE'"),
     ("expire|pexpire|expireat|setex|psetex", "write the key with its time to live: ios put KEY VALUE --ttl 60s"),
     ("ttl|pttl", "ios get KEY -o json shows the lease of a key, and ios lease show ID prints its TTL"),
-    ("persist", "a key that is written without a lease stays: ios put KEY VALUE"),
+    ("persist", "a key that is written without a lease never expires: ios put KEY VALUE"),
     ("flushall|flushdb", "to delete all keys: ios delete --all"),
     ("subscribe|psubscribe|monitor|publish", "ios watch PREFIX prints the changes that ios put KEY VALUE makes"),
     ("strlen", "use ios get KEY --raw | wc -c"),
@@ -110,7 +110,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     (ANY, "--debug", Some("--log=debug")),
 ];
 
-/// Rows of (commands, options that they lack, what to do instead).
+/// Rows of (Ios commands, options of other programs that these commands lack, what to do instead).
 const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
@@ -121,9 +121,9 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("watch", "--progress-notify|--interactive|-i", "ios watch PREFIX prints changes only, each with its revision"),
     ("txn", "--interactive|-i", TXN_USAGE),
     ("compact", "--physical", "members free the space automatically after a compaction: ios compact REVISION"),
-    ("member", "--peer-urls|--learner", "start it with ios serve --id ID --join HOST:PORT, then: ios member add ID"),
+    ("member", "--peer-urls|--learner", "run ios serve --id ID --join HOST:PORT, then: ios member add ID"),
     (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
-    (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the whole wait"),
+    (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the total waiting time"),
     (ANY, "--pass|-a", "to log in: ios --user NAME COMMAND, with the password in IOS_PASSWORD"),
     (ANY, "--key", "the private key of --cert is --cert-key FILE, and that of --etcd-cert is --etcd-key FILE"),
     (ANY, "--tls|--insecure-transport|--insecure-skip-tls-verify", "--cacert FILE turns on TLS, and verifies members"),
@@ -133,9 +133,10 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
 
-/// Commands that take different arguments in other programs, with advice to show if the number of arguments is wrong.
+/// Ios commands that take different arguments in `etcdctl` or `redis-cli`. Each has advice that is shown if the number
+/// of arguments is wrong.
 const ARGUMENT_ADVICE: &[(&str, &str)] = &[
-    ("put", "put a value with spaces in quotes. To read it from standard input: ios put KEY --file -"),
+    ("put", "quote a value that contains spaces. To read the value from standard input: ios put KEY --file -"),
     ("delete", USE_PREFIX),
     ("exists", "to test several keys: ios txn 'exists A; exists B'"),
     ("watch", "to run a command after changes: ios watch PREFIX --exec 'COMMAND'"),
@@ -175,7 +176,7 @@ fn match_pattern<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec
     Some(captures)
 }
 
-/// A word of a translation, with its placeholder replaced.
+/// Replaces the placeholder in a word of a translation with the text that the placeholder has matched.
 fn fill(word: &str, captures: &[(&str, &[u8])]) -> OsString {
     let filled = captures.iter().find_map(|(name, text)| {
         let (before, after) = word.split_once(name)?;

@@ -211,7 +211,8 @@ fn a_misspelt_environment_variable_is_refused() {
     };
     let error = error_for("IOS_ENDPOINT").unwrap();
     assert!(error.contains("unknown environment variable IOS_ENDPOINT; did you mean IOS_ENDPOINTS?"), "{error}");
-    // These must be accepted. Some are set by Kubernetes for a service called `ios`, and some by our own deployments.
+    // These variables must be accepted. Kubernetes sets some of them for a service called `ios`, and our own
+    // deployments set others.
     for name in ["IOS_ENDPOINTS", "IOS_NODE_MAX_BATCH", "IOS_SERVICE_HOST", "IOS_PORT", "IOS_PORT_8080_TCP", "IOS_ID"] {
         assert_eq!(error_for(name), None, "{name}");
     }

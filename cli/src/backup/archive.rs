@@ -22,11 +22,11 @@ use std::{io::Read, path::Path};
 
 /// No valid segment is this large. The limit bounds the memory that reading a damaged segment takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
-/// A replay that keeps history keeps only the newest changes, up to this many bytes. Without a limit, one hour of
+/// The maximum size of the history that a replay keeps. Older changes are dropped. Without a limit, one hour of
 /// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
-/// The catalog of the archive objects among `names`; `None` if no name belongs to such an object.
+/// The catalog of the archive's files (bases and segments) among `names`; `None` if there is no such file.
 pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, CommandError> {
     let objects: Vec<_> = names.iter().filter_map(|name| Object::parse(name)).collect();
     let Some(&(cluster, _)) = objects.first() else { return Ok(None) };
@@ -37,14 +37,17 @@ pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>
     Ok(Some(Catalog::new(cluster, objects.into_iter().map(|(_, object)| object))))
 }
 
+/// A source of past states: a single backup file, or a folder that holds plain backups, an archive, or both.
 pub struct Archive {
     pub location: Location,
     /// `None` if `ios backup --follow` has not written here.
     pub catalog: Option<Catalog>,
-    /// The names of the plain backups in the folder, oldest first.
+    /// The names of the plain backups in the folder, oldest first. A plain backup is one that is not part of an
+    /// archive.
     pub backups: Vec<String>,
     /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
+    /// The private keys that decrypt encrypted files.
     identities: Option<Identities>,
 }
 
@@ -56,7 +59,8 @@ impl Archive {
         backups.retain(|name| is_in_series(Path::new(FOLDER_SERIES), name));
         backups.sort_unstable();
         if location.is_folder() && catalog.is_none() && backups.is_empty() {
-            let why = format!("{location} holds no archive, and no file ios-DATE.backup. Name the file of a backup");
+            let why =
+                format!("{location} holds no archive, and no file ios-DATE.backup. Give the path of a backup file");
             return Err(CommandError::new(Exit::Usage, why));
         }
         let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
@@ -84,12 +88,12 @@ impl Archive {
             }
             let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
             // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
-            // requested time. So a request is refused if its last segment ends with such a change.
+            // requested time. So a request for a time is refused if the plan's last segment ends with such a change.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
                 && (time..end.time).contains(&moment::future())
             {
                 let why =
-                    format!("has times after revision {} that lie in the future. Give a revision", start.revision);
+                    format!("has timestamps in the future after revision {}. Give a revision instead", start.revision);
                 return Err(input::invalid(&self.location, &why));
             }
             return self.replay(&plan, None);
@@ -115,7 +119,8 @@ impl Archive {
         let backup = self.read_backup(&self.location.join(name))?;
         let archive_end = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
         if archive_end.is_some_and(|end| backup.head.revision < end.revision) {
-            notice(format_args!("{name} is not used: the archive goes beyond its revision {}", backup.head.revision));
+            let revision = backup.head.revision;
+            notice(format_args!("{name} is not used: the archive goes beyond this backup's revision {revision}"));
             return Ok(None);
         }
         Ok(Some(backup))
@@ -130,22 +135,22 @@ impl Archive {
         input::invalid(&self.location, &format!("lacks {state}: {why}. {advice}"))
     }
 
-    /// Executes a plan. See [`Replay::begin`] for `history_of`.
+    /// Reads the plan's base, and applies the plan's segments to it. See [`Replay::begin`] for `history_of`.
     pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, CommandError> {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;
         if history_of.is_some() {
-            // Reading the base has set `history_bytes` to the archived cluster's value. Restore the configured value.
+            // Reading the base has set `history_bytes` to the archived cluster's value. Set it back to our value.
             backup.state.service_mut().configure(&self.configuration);
         }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);
         let replay = replay.filter(|_| backup.head.cluster == plan.cluster);
-        let mut replay = replay.ok_or_else(|| input::invalid(&file, "holds another state than its name says"))?;
+        let mut replay = replay.ok_or_else(|| input::invalid(&file, "does not hold the state that its name says"))?;
         for segment in &plan.segments {
             let file = self.location.join(&Object::Segment(*segment).name(plan.cluster));
             let apply = |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| input::damaged(&file));
             self.read_segment(&file).and_then(apply).map_err(|mut error| {
-                error.message += &format!(". It has the changes from {segment}");
+                error.message += &format!(". This file has the changes from {segment}");
                 error
             })?;
         }

@@ -13,7 +13,8 @@ use std::path::PathBuf;
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Backup {
-    /// A file, a directory, s3://BUCKET/PATH, or - for standard output. A file is replaced once the new one is complete
+    /// A file, a directory, s3://BUCKET/PATH, or - for standard output. An existing file is replaced only when the new
+    /// backup is complete
     #[arg(required = true, value_name = "TARGET")]
     pub file: Option<PathBuf>,
     /// Copy the local state of one member, even if the cluster has no quorum. The latest writes may be missing
@@ -28,7 +29,8 @@ pub struct Backup {
     /// Keep running and store every change, so that `ios restore --at` can go back to any moment
     #[arg(long, conflicts_with_all = ["stale", "keep"])]
     pub follow: bool,
-    /// With --follow: delete the files not needed to go back this far, such as 7d
+    /// With --follow: how far back a restore must be able to go, such as 7d. Files that are no longer needed for that
+    /// are deleted
     #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
     pub keep_for: Option<Span>,
     /// With --follow: store new changes at this interval, by default 2s
@@ -37,7 +39,8 @@ pub struct Backup {
     /// Encrypt for this public key from `age-keygen`. May be repeated
     #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]
     pub recipient: Vec<Recipient>,
-    /// Make the cluster warn once its last backup is this old; 0 for never. The default suits the schedule
+    /// Make the cluster warn once its last backup is this old; 0 for never. The default depends on how often backups
+    /// are taken
     #[arg(long, value_name = "TIME", value_parser = span_or_zero, conflicts_with = "stale")]
     pub warn_after: Option<Span>,
     #[command(subcommand)]
@@ -46,7 +49,7 @@ pub struct Backup {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Check every byte of a backup or an archive, and show what it holds and lacks
+    /// Check every byte of a backup or an archive, and show what it contains and what is missing
     #[command(before_help = "Example:\n  ios backup inspect ios.backup")]
     Inspect {
         /// A file, a directory, s3://BUCKET/PATH, or - for standard input
@@ -59,17 +62,19 @@ pub enum BackupCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct Restore {
-    /// What `ios backup` or `etcdctl snapshot save` has written, or - for standard input. Use the same for all members
+    /// A backup from `ios backup` or `etcdctl snapshot save`, or - for standard input. Use the same backup for all
+    /// members
     #[arg(value_name = "TARGET")]
     pub file: PathBuf,
-    /// The state of an archive at this revision, time or age, instead of its newest one
+    /// Restore an archive's state at this revision, time or age, instead of its newest state
     #[arg(long, value_name = "WHEN")]
     pub at: Option<Moment>,
     #[command(flatten)]
     pub identity: Identity,
     #[command(flatten)]
     pub member: MemberArguments,
-    /// Leave out the leases and their keys, so that all locks are free at once. Use it for all members or for none
+    /// Leave out the leases and their keys, so that all locks are free at once. Use this option for all members or for
+    /// none
     #[arg(long)]
     pub drop_leases: bool,
 }

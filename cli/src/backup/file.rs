@@ -24,7 +24,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The file name for backups that are written to a folder. Each backup adds its date: see [`dated_path`].
+/// The base name of the backups that are written to a folder. [`dated_path`] adds the date of each backup to this name.
 pub const FOLDER_SERIES: &str = "ios.backup";
 /// The size of one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
@@ -68,7 +68,7 @@ pub fn dated_path(path: &Path, time: &str) -> PathBuf {
     path.with_file_name(format!("{stem}-{date}{suffix}"))
 }
 
-/// The stem of a file's name, and its extension with the dot. In a series, the date is between them.
+/// Splits a file name into its stem and its extension, including the dot. In a series, the date goes between the two.
 fn name_parts(path: &Path) -> (String, String) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let suffix = path.extension().map_or(String::new(), |extension| format!(".{}", extension.to_string_lossy()));
@@ -98,7 +98,7 @@ pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), 
     names.sort_unstable();
     let first_later = names.partition_point(|name| Some(name.as_ref()) <= new_backup.file_name());
     if let Some(later) = names.split_off(first_later).last() {
-        notice(format_args!("warning: {later} has a later date than the new backup, and stays. Check the clock"));
+        notice(format_args!("warning: {later} has a later date than the new backup, so it is kept. Check the clock"));
     }
     let surplus = names.len().saturating_sub(keep);
     names[..surplus].iter().try_for_each(|name| folder.join(name).delete())
@@ -109,7 +109,7 @@ pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), 
 /// A complete backup with a valid checksum.
 pub struct Backup {
     pub head: Head,
-    /// The length in bytes, without compression.
+    /// The uncompressed size of the backup in bytes.
     pub bytes: u64,
     pub state: Machine<Store>,
     /// The configuration of the cluster from which the backup was taken.

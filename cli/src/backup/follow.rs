@@ -1,5 +1,6 @@
-//! `ios backup --follow` drives a [`Follower`]. Each kind of task has a thread, so a slow task does not delay tasks of
-//! other kinds.
+//! `ios backup --follow` drives a [`Follower`], the client that keeps an archive up to date. An archive consists of
+//! bases (full backups) and segments (files of later changes). Each kind of the follower's tasks has its own thread, so
+//! a slow task does not delay tasks of other kinds.
 
 use super::{
     Destination,
@@ -69,7 +70,8 @@ pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit
     loop {
         if let Ok(signal) = signals.try_recv() {
             follower.drain();
-            // A second signal ends the wait.
+            // After the first signal, the follower has until the timeout to store the last changes. A second signal
+            // ends the process at once.
             shutdown = Some((signal, clock.now() + if shutdown.is_none() { global.timeout } else { Span::ZERO }));
         }
         if let Some((signal, _)) = shutdown.filter(|(_, deadline)| follower.is_drained() || clock.now() >= *deadline) {
@@ -126,8 +128,9 @@ fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Cat
     folder.make_folder()?;
     let catalog = catalog_of(folder, &folder.list()?)?.unwrap_or(Catalog::new(cluster, []));
     if catalog.cluster != cluster {
-        let why = format!("{folder} holds the archive of the cluster {}, and this is {cluster}", catalog.cluster);
-        return Err(CommandError::new(Exit::Usage, why + ". A restored cluster needs a new path too"));
+        let why =
+            format!("{folder} holds the archive of the cluster {}, but this cluster is {cluster}", catalog.cluster);
+        return Err(CommandError::new(Exit::Usage, why + ". Even a restored cluster needs a new path"));
     }
     // A follower may lack the permission to read objects, so an unreadable base is not an error.
     let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
@@ -203,7 +206,8 @@ impl Worker {
         Ok(done)
     }
 
-    /// The objects of this cluster. A failure only causes a warning, because a failed task would store another base.
+    /// Lists this cluster's objects in the folder. A failure only causes a warning: if it made the task `TakeBase`
+    /// fail, the follower would repeat that task and store another base.
     fn list(&self) -> Vec<Object> {
         let names = self.folder.list().unwrap_or_else(|error| {
             notice(format_args!("warning: {error}. Files of failed uploads may outlive --keep-for"));
@@ -214,7 +218,7 @@ impl Worker {
     }
 
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
-    /// first reply. That is enough, because a client stays with the first cluster that answers it.
+    /// first reply. That is enough, because a client never switches to another cluster after its first reply.
     fn ask(&self, connection: &mut Option<Connection>, request: BackupRequest) -> Result<Bytes, CommandError> {
         if let Some(connection) = connection {
             return ask(connection, request);

@@ -1,4 +1,5 @@
-//! Reads a backup or a segment. Its first bytes say whether it is encrypted, and whether it is compressed.
+//! Reads a backup, or a segment of an archive (a file of later changes). The file's first bytes say whether it is
+//! encrypted, and whether it is compressed.
 
 use super::{keys::Identities, location::Location};
 use crate::exit::{CommandError, Exit};
@@ -32,7 +33,7 @@ pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'s
         let identities = identities.ok_or_else(|| refuse("is encrypted. Specify its key with --identity FILE"))?;
         let reader = Decryptor::new_buffered(BufReader::new(input)).and_then(|it| it.decrypt(identities.iter()));
         input = Box::new(reader.map_err(|error| match error {
-            DecryptError::NoMatchingKeys => refuse("is encrypted for another key than those of --identity"),
+            DecryptError::NoMatchingKeys => refuse("is encrypted for another key, which is not given by --identity"),
             DecryptError::Io(error) => unreadable(file)(error),
             _ => damaged(file),
         })?);

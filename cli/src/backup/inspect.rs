@@ -73,8 +73,8 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), C
     }
 }
 
-/// The catalog of the undamaged objects. `ios backup --follow` may delete an old object before this function reads it.
-/// That is not an error; the object is left out.
+/// Returns a catalog of the archive's undamaged objects, that is, its bases and segments. `ios backup --follow` may
+/// delete an old object before this function reads it. That is not an error; the object is left out.
 fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, CommandError> {
     let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
@@ -130,7 +130,7 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
     let (state, exit) = match (damage.0.is_empty(), has_gaps) {
         (true, false) => ("whole and undamaged", Exit::Ok),
         (true, true) => ("undamaged, but no moment in a gap can be restored", Exit::NotDone),
-        (false, _) => ("damaged. Move the damaged files away, and a restore uses the others", Exit::NotDone),
+        (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };
     report["damage"] = damage.0.into();
     line(if global.output == Some(Format::Json) { report.to_string() } else { format!("{text}state     {state}") })?;

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file or a folder. The local path `-` is a standard stream.
+/// A file or a folder. The local path `-` means standard input or standard output.
 #[derive(Clone)]
 pub enum Location {
     Local(PathBuf),
@@ -46,7 +46,8 @@ impl Location {
         matches!(self, Self::Local(path) if path.as_os_str() == "-")
     }
 
-    /// S3 has no directories, so an S3 path counts as a folder unless it ends in `.backup` or `.base`.
+    /// Whether this location is a folder. S3 has no directories, so an S3 path counts as a folder unless it ends in
+    /// `.backup` or `.base`.
     pub fn is_folder(&self) -> bool {
         match self {
             Self::Local(path) => path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"),
@@ -65,7 +66,8 @@ impl Location {
         move |error| CommandError::system(&format!("{action} {self}"), error)
     }
 
-    /// Creates the directory if it is missing. Fails if its parent is missing too: a volume may not be mounted.
+    /// Creates the directory if it is missing. Fails if its parent is missing too, because that can mean that a volume
+    /// is not mounted.
     pub fn make_folder(&self) -> Result<(), CommandError> {
         match self {
             Self::Local(path) if !path.is_dir() => {

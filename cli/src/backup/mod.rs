@@ -64,14 +64,15 @@ const RETRY_DELAY: Span = Span::millis(100);
 /// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
 /// keeps reading.
 const THROTTLE_MAX: Span = Span::millis(50);
-/// Retry delay after a failed backup in a series, capped by the interval of the series.
+/// The delay before a failed backup of a series (`--every`) is retried. If the interval of the series is shorter, that
+/// interval is used instead.
 const SERIES_RETRY_DELAY: Span = Span::secs(60);
 /// The command gives up after this many failed copies.
 const FAILED_COPIES_MAX: usize = 6;
-/// The default of `--warn-after` for a single backup, which suits a daily job.
+/// The default of `--warn-after` without `--every`. The value suits a daily backup job.
 const WARN_AFTER: Span = Span::secs(48 * 3600);
-/// If a backup contains its [`Point`] (its position in the stream of changes), the point is within this many bytes of
-/// the backup's start.
+/// How many bytes at the start of a backup are searched for its [`Point`], the backup's position in the stream of
+/// changes. If the backup has a point, it is encoded within these bytes.
 const POINT_WITHIN_BYTES: usize = 1 << 20;
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
@@ -122,16 +123,17 @@ fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, Com
     })
 }
 
-/// Tells the cluster that it has a new backup. The backup is valid even if this fails.
+/// Tells the cluster that a backup has just been taken. The backup is valid even if this report fails.
 fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
     let default_warn_after = arguments.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
     let request = BackupRequest::Report {
+        // The store caps this at its own time of day, so the maximum means "now".
         time: UnixTime(u64::MAX),
         warn_after: arguments.warn_after.unwrap_or(default_warn_after),
     };
     let mut connection = Connection::open(global)?;
     if let Err(error) = ask(&mut connection, request) {
-        notice(format_args!("warning: the backup is complete, but the cluster has not noted its time: {error}"));
+        notice(format_args!("warning: the backup is complete, but the cluster has not recorded it: {error}"));
     }
     connection.close();
     Ok(())
@@ -180,8 +182,8 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
 #[derive(Clone, Copy)]
 enum Destination<'a> {
     Plain(&'a Target),
-    /// A new base in an archive. The fields are the archive's folder and the cluster that it belongs to. The name of a
-    /// base contains its [`Point`], so the name is known only after the copy has begun.
+    /// A new base (a full backup) in an archive. The fields are the archive's folder and the archived cluster. The name
+    /// of a base contains its [`Point`], so the name is known only after the copy has begun.
     Base(&'a Location, ClusterId),
 }
 
@@ -263,14 +265,15 @@ fn current_revision(global: &Global) -> Result<Revision, CommandError> {
     let empty_request = encode_list(&[Transaction::default().operation()]);
     let mut connection = Connection::open(global)?;
     let answer = connection.ask(Access::Read, empty_request.into()).map_err(|mut error| {
-        error.message += ". With --stale, a backup takes what one member has";
+        error.message += ". With --stale, a backup needs no quorum: it copies the current state of one member";
         error
     })?;
     connection.close();
     Ok(answer.revision)
 }
 
-/// The members that have reached `revision`: followers before the leader, then by highest applied index.
+/// The members that have reached `revision`. The leader comes last, and the others are sorted by descending applied
+/// index.
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let members = members::ask_all(global)?;
@@ -333,7 +336,7 @@ fn write_backup(mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
         writer.write(&encoder.block(&block).map_err(not_a_snapshot)?)?;
-        // Sleeps as long as the block took to copy, so that the member has half of the time for its other clients.
+        // Pauses for as long as the copy of the block took, which leaves the member half of its time for other clients.
         wait(clock.now().since(started).min(THROTTLE_MAX));
         started = clock.now();
     }

@@ -39,8 +39,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
     let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
-    // Check whether the member is running before writing the data. A member that waits for its data directory closes
-    // its ports for a moment when the data appears.
+    // The check whether the member is running must come before the data is written, because a member that waits for its
+    // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
     let is_running = accepts_connections(address);
     let mut origin = Origin::Empty;
@@ -50,8 +50,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();
             let message = format!(
-                "data directory {path} holds a member's data already, which stays as it is. Use a new directory, or \
-                 move this one away first"
+                "data directory {path} holds a member's data already, so nothing was restored. Use a new directory, \
+                 or move the existing directory away first"
             );
             CommandError::new(Exit::Usage, message)
         }
@@ -63,7 +63,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     notice(format_args!("restored {id} of a new cluster with {restored_keys} keys, as of revision {}", head.revision));
     if leases > 0 {
         let lease_handling = match policy {
-            RestoredLeases::Keep => "stay under new ids, and their TTLs restart; --drop-leases leaves them out",
+            RestoredLeases::Keep => "are kept, with new lease ids and restarted TTLs; --drop-leases leaves them out",
             RestoredLeases::Drop => "are left out",
         };
         notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));

@@ -1,4 +1,4 @@
-//! A client of S3 that lists, reads, writes and deletes objects. It is configured by the usual `AWS_` variables.
+//! An S3 client that lists, reads, writes and deletes objects. The usual `AWS_*` environment variables configure it.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -22,8 +22,8 @@ use ureq::{
 };
 
 pub const SCHEME: &str = "s3://";
-/// The size of each of the first thousand parts of an upload. Later parts are larger, because S3 accepts only 10,000
-/// parts.
+/// The size of each of the first thousand parts of a multipart upload. The size grows by this amount after every
+/// thousand parts, because S3 accepts only 10,000 parts.
 const PART_BYTES: usize = 5 << 20;
 /// A request fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -112,6 +112,7 @@ fn parse<T, E>(response: Response<Body>, parser: impl Fn(&str) -> Result<T, E>) 
         .map_err(|_| io::Error::other(format!("S3 answers {:?}", text.chars().take(300).collect::<String>())))
 }
 
+/// Converts a response with an error status into an error, with advice for common causes.
 fn refusal(response: Response<Body>) -> io::Error {
     let (status, text) = (response.status(), response.into_body().read_to_string().unwrap_or_default());
     let details = ["<Code>", "<Message>"].into_iter().filter_map(|tag| text.split_once(tag)?.1.split('<').next());
@@ -135,8 +136,8 @@ impl S3Path {
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
-        // Empty parts, `.` and `..` may be normalized away in the URL of an object, but stay in the prefix of a
-        // listing. The listing would then miss the object.
+        // A path segment that is empty, `.` or `..` may be normalized away in the URL of an object, but it stays in the
+        // prefix of a listing. The listing would then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
             let why = format!("{SCHEME}{text}: no part of the path may be empty, `.` or `..`");
             return Err(CommandError::new(Exit::Usage, why));
@@ -179,7 +180,7 @@ impl S3Path {
     }
 }
 
-/// Erases the kind of each error, so that a broken connection is not mistaken for a damaged object.
+/// A reader that gives each error the kind `Other`, so that a broken connection is not mistaken for a damaged object.
 struct Download<R>(R);
 
 impl<R: Read> Read for Download<R> {
@@ -188,7 +189,8 @@ impl<R: Read> Read for Download<R> {
     }
 }
 
-/// An object that is being written, with one part in memory. The object appears in S3 only when it is complete.
+/// An object that is being uploaded. Only the current part is kept in memory. The object appears in S3 only when it is
+/// complete.
 pub struct Upload {
     path: S3Path,
     buffer: Vec<u8>,

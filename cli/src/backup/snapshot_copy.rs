@@ -1,4 +1,6 @@
 //! Copies the snapshot of one member, block by block, for a backup.
+//!
+//! In the error messages of this file, "it" is the member.
 
 use bytes::Bytes;
 use iosdb_client::driver::{DirectConnection, Target};
@@ -41,7 +43,8 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(unexpected(&other)),
             }
-            wait_to_retry(&mut connection, "its snapshot makes no progress; it may be sending one to a peer")?;
+            let why = "its snapshot makes no progress; the member may be sending an older snapshot to a peer";
+            wait_to_retry(&mut connection, why)?;
         }
     }
 
@@ -52,6 +55,7 @@ impl SnapshotCopy {
     /// The next block, or `None` after the last one. Only the call that would return `None` verifies the checksum, so
     /// the caller must read to the end.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
+        // The seal is the snapshot's metadata, including its length and checksum.
         let seal = self.snapshot.seal;
         if self.received_blocks == seal.blocks() {
             let is_intact = self.checksum == seal.checksum;

@@ -116,8 +116,8 @@ fn is_stdout(file: &Metadata) -> bool {
     stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
 }
 
-/// A backup or a segment that is being written: compressed with gzip, and then encrypted if there are recipients. An
-/// unfinished one is removed on drop.
+/// Writes a backup or a segment of an archive. The data is compressed with gzip, and then encrypted if there are
+/// recipients (public keys). Dropping the writer before [`Writer::finish`] removes the unfinished file.
 pub(super) struct Writer {
     compressor: GzEncoder<Vec<u8>>,
     output: Output,
@@ -149,13 +149,16 @@ impl Writer {
         if bytes.is_empty() {
             return Ok(());
         }
-        self.compressor.write_all(bytes).and_then(|()| self.compressor.flush()).expect("it writes to memory");
+        self.compressor
+            .write_all(bytes)
+            .and_then(|()| self.compressor.flush())
+            .expect("the compressor writes to memory");
         self.drain()
     }
 
     /// Makes the file durable under its name. Returns its length.
     pub fn finish(mut self) -> Result<u64, CommandError> {
-        self.compressor.try_finish().expect("it writes to memory");
+        self.compressor.try_finish().expect("the compressor writes to memory");
         self.drain()?;
         let sink = match self.output {
             Output::Plain(sink) => sink,
@@ -265,8 +268,9 @@ impl FileWriter {
     }
 }
 
-/// Removes the `.part` files of processes that were killed while writing `path` or another backup of the same series.
-/// The file of a running backup is kept, because the backup holds a lock on it.
+/// Removes the `.part` files of processes that were killed while writing `path` or another backup of the same series,
+/// that is, a file with the same name plus a date. The file of a running backup is kept, because its process holds a
+/// lock on the file.
 pub fn remove_abandoned(path: &Path) {
     remove_unlocked_parts(directory_of(path), |name| {
         path.file_name() == Some(name.as_ref()) || is_in_series(path, name)

@@ -30,7 +30,7 @@ pub enum Bench {
 
 #[derive(Args, Clone, Debug)]
 pub struct ProbeOptions {
-    /// Measure the disk of this directory, in a temporary directory that is removed afterwards
+    /// Measure the disk that holds this directory, using a temporary subdirectory that is removed afterwards
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data: PathBuf,
     /// Number of writes
@@ -55,7 +55,7 @@ pub struct BenchDisk {
 pub struct BenchPut {
     #[command(flatten)]
     pub probe: ProbeOptions,
-    /// Sync mode of the disk probe, and of the members that are started for the measurement
+    /// Sync mode of the disk measurement, and of the members that are started for the benchmark
     #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = persistence)]
     pub persistence: Persistence,
     /// Number of members to start for the measurement, unless --endpoints specifies a cluster
@@ -96,7 +96,7 @@ pub struct BenchSweep {
     /// Maximum number of clients in a run
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub clients_max: u32,
-    /// Clients that are added from run to run
+    /// Number of clients to add for each further run
     #[arg(long, value_name = "N", default_value_t = 51, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub clients_step: u32,
     #[command(flatten)]
@@ -106,7 +106,7 @@ pub struct BenchSweep {
 // An omitted option takes its value from the workload file, or else has the default shown in its help text.
 #[derive(Args, Clone, Debug)]
 pub struct LoadOptions {
-    /// Workload file; its section config sets reads, interval, keys, keySize, valueSize and requests
+    /// Workload file, whose `config` section sets reads, interval, keys, keySize, valueSize and requests
     #[arg(long, value_name = "FILE")]
     pub workload: Option<PathBuf>,
     /// Percentage of requests that are reads [default: 0]

@@ -22,7 +22,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// This client opens this many connections, and equally many sessions.
+/// The number of connections of the background client, and also its number of sessions.
 const CONNECTIONS: usize = 10;
 /// Leases are refreshed at this interval. Their TTL is twice as long.
 const REFRESH_INTERVAL: Span = Span::secs(3);
@@ -36,8 +36,8 @@ const TIMEOUT: Span = Span::secs(20);
 #[derive(Clone, Copy, Debug)]
 pub struct BackgroundLoad {
     pub watches: u32,
-    /// If set, all watches watch one key, which is written this many times per second. Otherwise each watches its own
-    /// key, which is never written.
+    /// If set, all watches are on the same key, which is written this many times per second. Otherwise each watch is on
+    /// its own key, which is never written.
     pub watched_writes_per_second: Option<u64>,
     pub leases: u32,
     /// Leases are refreshed for this long after the start, and then left to expire.

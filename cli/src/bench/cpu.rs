@@ -21,7 +21,7 @@ use std::{
 
 /// The timeout of the request that fetches all members' addresses from one member.
 const QUERY_TIMEOUT: Span = Span::millis(500);
-/// One tick of `/proc/PID/stat`: 10 ms on all common architectures.
+/// The unit of the CPU times in `/proc/PID/stat`. It is 10 ms on all common architectures.
 const TICK: Span = Span::millis(10);
 
 /// The processes of the members that run on this machine.
@@ -84,7 +84,7 @@ impl Servers {
     /// Reads the processor time used so far.
     pub fn cpu_time(&self) -> CpuTime {
         let client = thread_processor_time();
-        // If a process has ended, the sum would be incomplete, so none is reported.
+        // If a server process has ended, the sum would be incomplete, so the servers' time is reported as unknown.
         let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
         let servers = sum.filter(|_| !self.pids.is_empty()).map(Span);
         CpuTime { client, servers }

@@ -1,8 +1,9 @@
 //! CSV files with the results of `ios bench`, in the format that the scripts of the Go prototype read.
 //!
-//! - `latency.csv`, without a header row: `start_unix_ns,request_id,latency_ns,tries,readonly`, a line per successful
-//!   request.
-//! - `results.csv`: `clients,total time [ms],throughput [req/sec],throughput [Kbps]`, a line per run.
+//! - `latency.csv` has one line per successful request, and no header row. Its columns are
+//!   `start_unix_ns,request_id,latency_ns,tries,readonly`.
+//! - `results.csv` has one line per run. Its columns are
+//!   `clients,total time [ms],throughput [req/sec],throughput [Kbps]`.
 //!
 //! New results are appended to existing files.
 

@@ -3,9 +3,10 @@
 //! *Closed loop.* Each client sends a request, waits for the answer, pauses for the configured interval, and starts
 //! again. So a slow server gets fewer requests.
 //!
-//! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, the
-//! request waits. Latency counts from the due time, so it includes this wait. A one-second server stall thus shows in
-//! every request due in that second, not only in the few that were in flight: there is no coordinated omission.
+//! *Open loop.* Request `i` is due `i / rate` seconds after the start. An idle client then sends the request at once;
+//! if all clients are busy, the request waits. Latency counts from the due time, so it includes this wait. A one-second
+//! server stall thus affects every request due in that second, not only the few that were in flight: there is no
+//! coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
 //! Throughput counts requests that succeed within the window. If the window has a fixed duration, throughput also
@@ -58,7 +59,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The number of sessions, and the number of connections that they share.
+    /// Returns the number of sessions, and the number of connections that the sessions share.
     pub fn sessions(&self) -> (u32, u32) {
         let connections = self.connections.min(self.clients);
         (self.clients.div_ceil(CLIENTS_PER_SESSION).max(connections), connections)
@@ -185,7 +186,7 @@ enum Phase {
         /// The processor time that was used before the measurement window began.
         cpu_time: CpuTime,
     },
-    /// Waits for requests in flight; sends no new ones.
+    /// The generator waits for the requests in flight, and sends no new ones.
     Draining {
         /// When the measurement window ended.
         window_end: Time,

@@ -6,13 +6,16 @@ use iosdb_client::driver::Completion;
 use iosdb_core::{Span, client::Outcome};
 
 /// The measured requests of one run. Only successful requests count towards latency and throughput.
+///
+/// A request is *due* at the time when the load generator should send it. It may be sent later, if all clients are
+/// busy.
 pub struct Measurement {
     pub clients: u32,
     /// The length of the measurement window ("the window" below), which excludes the warm-up.
     pub window: Span,
     /// Latencies in nanoseconds of successful writes that were due in the window.
     pub puts: Histogram<u64>,
-    /// The same for reads.
+    /// Latencies in nanoseconds of successful reads that were due in the window.
     pub gets: Histogram<u64>,
     /// Requests that succeeded within the window, even if they were due before it.
     pub done_in_window: u64,

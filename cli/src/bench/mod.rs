@@ -112,8 +112,8 @@ fn with_cluster(
     load: &LoadOptions,
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
-    // The load imitates applications, which send only the name of their program. `ios` normally also sends the login
-    // and the host name, so those are left out here.
+    // The benchmark's clients imitate applications, which identify themselves only by the name of their executable. An
+    // empty `program` selects that name. Other commands of `ios` also send the login and the host name.
     let client = ClientOptions { program: String::new(), ..client_options() };
     if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;
@@ -168,7 +168,7 @@ fn run_once(
     Ok((plan, measurement))
 }
 
-/// The bar is shown on a terminal only. It has no colours, so no option is needed to turn them off.
+/// The bar is shown only on a terminal. It has no colours, so it needs no option to disable colours.
 fn progress_bar(clients: u32) -> ProgressBar {
     let target = if stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let style = ProgressStyle::with_template("{msg} [{wide_bar}] {percent:>3} %").expect("the template is valid");

@@ -1,4 +1,5 @@
-//! `ios bench disk` measures the latency of single synced writes. `ios bench put` compares single puts with them.
+//! `ios bench disk` measures the latency of single synced writes. `ios bench put` compares the latency of single puts
+//! with that of synced writes.
 
 use super::{
     arguments::{BenchDisk, BenchPut},
@@ -19,14 +20,14 @@ use iosdb_server::{Files, Persistence};
 use iosdb_store::{Operation, encode};
 use std::path::Path;
 
-/// Synced writes cycle through a file with this many slots. Like a journal segment, the file is first filled with
-/// zeros. `ios bench put` cycles through the same number of keys.
+/// Synced writes cycle through a file with this many slots, each the size of one write. Like a journal segment, the
+/// file is first filled with zeros. `ios bench put` cycles through the same number of keys.
 const SLOTS: u64 = 1024;
 /// The number of puts that are sent before the measurement begins.
 const WARM_UP_PUTS: u64 = 100;
 
-/// `ios bench disk`: measures synced writes in each chosen mode. The modes are interleaved, so that other load on the
-/// disk affects all of them alike.
+/// `ios bench disk`: measures synced writes in each chosen sync mode. The modes are interleaved, so that other load on
+/// the disk affects all of them alike.
 pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.probe.data)?;
     let probes = bench.persistence.iter().zip(0..);
@@ -77,7 +78,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Measures synced writes in one mode.
+/// Measures synced writes in one sync mode.
 struct DiskProbe {
     files: Files,
     file: FileId,

@@ -46,7 +46,7 @@ pub fn run(
         return line(run);
     }
     let mut rows = vec![("put", &measurement.puts), ("get", &measurement.gets)];
-    rows.extend(background.map(|background| ("event after the answer", &background.event_latency)));
+    rows.extend(background.map(|background| ("from put answer to watch event", &background.event_latency)));
     rows.retain(|(_, times)| !times.is_empty());
     let mut text = times_table(&rows);
     let mut add_line = |sentence: String| {
@@ -71,8 +71,8 @@ pub fn run(
     }
     if measurement.unsent_requests > 0 {
         add_line(format!(
-            "due but never sent, because all {} clients were busy: {}; use more --clients",
-            measurement.clients, measurement.unsent_requests
+            "{} requests were due but never sent, because all {} clients were busy; use more --clients",
+            measurement.unsent_requests, measurement.clients
         ));
     }
     if let Some(BackgroundResult { watches, leases, missing_events, .. }) = background {

@@ -76,7 +76,8 @@ impl Workload {
         };
         let digits = workload.digits();
         if workload.key_size < digits {
-            let message = format!("{} keys need keys of {digits} bytes, not {}", workload.keys, workload.key_size);
+            let Self { keys, key_size, .. } = workload;
+            let message = format!("{keys} distinct keys need a key size of at least {digits} bytes, not {key_size}");
             return Err(CommandError::new(Exit::Usage, message));
         }
         Ok(workload)
@@ -237,7 +238,7 @@ mod tests {
         check("reads = 1\n", expect![[r#"workload.conf:1: "reads" must come after [config]"#]]);
         check(
             "[config]\nreads\n",
-            expect!["workload.conf:2: reads in [config] must be a whole number from 0 to 100, not absent"],
+            expect!["workload.conf:2: reads in [config] must be a whole number from 0 to 100, but has no value"],
         );
     }
 

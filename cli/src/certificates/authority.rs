@@ -68,8 +68,8 @@ impl Authority {
     pub fn create(directory: &Path) -> Result<Self, CommandError> {
         if directory.exists() {
             let why = format!(
-                "{} exists already. `ios tls renew` makes new certificates with its authorities; for new authorities, \
-                 choose another --dir",
+                "{} exists already. `ios tls renew` makes new certificates with the authorities in that directory; \
+                 for new authorities, choose another --dir",
                 directory.display()
             );
             return Err(CommandError::new(Exit::Usage, why));
@@ -95,7 +95,7 @@ impl Authority {
     pub fn open(directory: &Path) -> Result<Self, CommandError> {
         let private = directory.join("authority");
         let lock = File::open(&private).and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
-            let advice = "Pass the directory that `ios tls init` has made with --dir";
+            let advice = "Set --dir to the directory that `ios tls init` has made";
             CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {advice}", private.display()))
         })?;
         Ok(Self { directory: directory.to_owned(), _lock: lock })
@@ -108,8 +108,8 @@ impl Authority {
         let hosts = addresses.filter(|address| !is_wildcard(address)).map(|address| host_of(address));
         let hosts = hosts.chain(more_hosts.iter().map(String::as_str)).chain(["localhost", "127.0.0.1", "::1"]);
         self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, hosts.collect(), &[ServerAuth], days)?, &name)?;
-        let for_peers = params(&name, [host_of(&member.peer)].into(), &[ServerAuth, ClientAuth], days)?;
-        self.issue(&format!("{name}/peer"), PEER_CA, for_peers, &name)
+        let peer_params = params(&name, [host_of(&member.peer)].into(), &[ServerAuth, ClientAuth], days)?;
+        self.issue(&format!("{name}/peer"), PEER_CA, peer_params, &name)
     }
 
     /// Issues a client certificate. Returns the paths of the CA certificate, the client certificate and its key.
@@ -226,8 +226,8 @@ fn base_params(name: &str, days: u32) -> CertificateParams {
     params
 }
 
-/// A CA's name is derived from its key. So the key alone suffices to issue certificates, and an old and a new CA in the
-/// same file have different names.
+/// The parameters of a CA's certificate. The CA's name is derived from its key. So the key alone suffices to issue
+/// certificates, and if a file of trusted CAs holds both an old and a new CA, the two have different names.
 fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
     let suffix: String = key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
     let mut params = base_params(&format!("Ios {ca} {suffix}"), DAYS_MAX);

@@ -29,7 +29,7 @@ pub const FIRST_USER: &str = "root";
 
 #[derive(Args, Clone, Debug)]
 pub struct Certificates {
-    /// The directory of the certificates [default: tls, next to the file of --config]
+    /// The directory of the certificates [default: tls, next to the --config file]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -38,7 +38,7 @@ pub struct Certificates {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
-    /// Make the authorities, and certificates for all members and the user root; print the table for ios.toml
+    /// Make the CAs, and certificates for all members and for the user named root; print the TLS table for ios.toml
     #[command(before_help = "Example:\n  ios tls init --config ios.toml >> ios.toml")]
     Init(ForMembers),
     /// Make the certificate of a client
@@ -77,7 +77,7 @@ struct Lifetime {
 
 #[derive(Args, Clone, Debug)]
 struct ForMembers {
-    /// More names or IP addresses by which clients reach the members, such as that of a load balancer
+    /// Additional names or IP addresses by which clients reach the members, for example the name of a load balancer
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
     #[command(flatten)]
@@ -110,8 +110,8 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             let (members, authority) = (file(global)?.members, Authority::create(directory)?);
             members.iter().try_for_each(|member| authority.issue_member(member, hosts, lifetime.days))?;
             let files = authority.issue_user(FIRST_USER, lifetime.days)?;
-            let in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
-            let table = tls_table(&in_table.map_err(|error| CommandError::system("find the directory", error))?);
+            let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
+            let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
             let advice = print_table(&table, global.config.as_deref())?;
             notice(format_args!(
                 "made {shown}. {advice}. Each member needs {shown}/trust and its own directory, such as \
@@ -134,7 +134,7 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             }
             for member in file.members.iter().filter(|member| ids.is_empty() || ids.contains(&member.id)) {
                 authority.issue_member(member, hosts, lifetime.days)?;
-                notice(format_args!("made {shown}/{0}; copy it to {0}, which needs no restart", member.id));
+                notice(format_args!("made {shown}/{0}; copy it to member {0}. No restart is needed", member.id));
             }
         }
         Action::Revoke { name } => {
@@ -148,11 +148,11 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     Ok(Exit::Ok)
 }
 
-/// Prints the table `[tls]`, and returns advice on the user's next step. The shell may append the table to the
-/// configuration file, so that file is read only after printing.
+/// Prints the TOML table `[tls]`, and returns advice on the user's next step. The configuration file is not read until
+/// the table is printed, because the shell may append the table to that file.
 fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
     data(table.as_bytes())?;
-    // Read only a regular file: reading a pipe a second time could block.
+    // Skip anything but a regular file: reading a pipe a second time could block.
     let text = config.filter(|path| path.is_file()).and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
     let name = config.unwrap_or(Path::new("ios.toml")).display();
     Ok(match text.lines().filter(|line| line.trim_start().starts_with("[tls]")).count() {
@@ -163,7 +163,8 @@ fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandErro
     })
 }
 
-/// The shell command that exports the paths of the CA certificate, the client certificate and its key for `ios`.
+/// The shell command that sets the environment variables with which `ios` finds `files`: the CA certificate, the client
+/// certificate and the client's key.
 pub fn export_command(files: &[PathBuf; 3]) -> String {
     let text = |path: &PathBuf| quoted(&std::path::absolute(path).unwrap_or(path.clone()).display().to_string());
     let [ca, certificate, key] = files.each_ref().map(text);

@@ -1,4 +1,4 @@
-//! The guard process: runs one command, and terminates it on time even if the guard's parent is stopped or killed.
+//! The guard process: runs one command, and terminates it on time even if the guard's parent is suspended or killed.
 
 use super::{
     CommandEvent, CommandExit, Deadline, Policy, Request, exit_code, program, read_messages,
@@ -36,7 +36,8 @@ const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
 /// Processes that outlive the command get this long to exit on their own, but no longer than the grace period. Some
 /// need the time: `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
-/// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
+/// Only Linux has subreapers: processes that adopt their orphaned descendants. On other systems, the guard reaches such
+/// descendants by signalling its own process group.
 const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
 
 struct Guard {
@@ -64,7 +65,7 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     let (sender, events) = channel();
     let wake = sender.clone();
     signals::handle(&[&signals::FORWARDED[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
-    // If the stream of requests ends, the parent has exited, so the command is stopped.
+    // The end of the stream of requests means that the parent has exited. The guard treats that as a stop request.
     let mut requests = requests.chain([Request::Stop { grace: policy.grace }]);
     let read = move || requests.try_for_each(|request| sender.send(Some(request)));
     thread::Builder::new().spawn(read).map_err(|error| CommandError::system("start a thread", error))?;
@@ -73,7 +74,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
     // The command stays in the guard's process group. In a new group the command would be the group leader. That would
-    // break a command of the form `setsid PROGRAM`: as a group leader, `setsid` forks and exits at once.
+    // break a command of the form `setsid PROGRAM`: if `setsid` is a group leader, it forks, and the parent process
+    // exits at once.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;

@@ -3,7 +3,8 @@
 //! ```text
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
 //! ```
-//! The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and
+//! The guard is a helper process, and its parent is the program that the user has started, here `ios lock`.
+//! The guard terminates the command and all its descendants at the deadline, or when the parent exits and
 //! the socket closes. If the guard is suspended, the parent resumes it. If the guard is killed, the parent kills the
 //! remaining processes. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
@@ -79,8 +80,8 @@ pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Policy {
-    /// The grace period between SIGTERM and SIGKILL. It applies when the guard's parent has exited, and to processes
-    /// that the command has left behind.
+    /// The grace period between SIGTERM and SIGKILL. It applies when the guard's parent has exited, and it also applies
+    /// to processes that the command has left behind.
     pub grace: Span,
     /// Whether descendants may keep running after the command has exited on its own.
     pub allows_daemons: bool,
@@ -109,11 +110,11 @@ enum Request {
 /// A message from the guard. [`CommandEvent::Ended`] is the last one.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum CommandEvent {
-    /// A line for standard error. The guard does not print it, because printing could block.
+    /// A line for standard error. The guard leaves printing to its parent, because printing could block.
     Notice(String),
     /// These processes are still running after SIGKILL.
     Survivors(String),
-    /// The command has ended. So have its descendants, unless [`Policy::allows_daemons`] is set.
+    /// The command has ended. Its descendants have ended too, unless [`Policy::allows_daemons`] is set.
     Ended(CommandExit),
 }
 
@@ -121,8 +122,8 @@ pub enum CommandEvent {
 pub struct CommandExit {
     /// The exit code, as shells report it.
     pub code: i32,
-    /// Whether the command was still running at its deadline or at [`GuardedCommand::stop`]. If so, even exit code 0
-    /// does not mean success.
+    /// Whether the command was still running at its deadline, or when [`GuardedCommand::stop`] was called. If so, even
+    /// exit code 0 does not mean success.
     pub was_interrupted: bool,
 }
 
@@ -141,7 +142,8 @@ impl Launcher {
         if !policy.allows_daemons {
             tree::adopt_orphans()?;
         }
-        // While SIGCHLD is ignored, the kernel discards exit codes. A handler ensures that it is not ignored.
+        // While SIGCHLD is ignored, the kernel discards exit codes. Installing a handler ensures that the signal is not
+        // ignored.
         signal_hook::flag::register(SIGCHLD, Arc::default())
             .map_err(|error| CommandError::system("handle signals", error))?;
         Ok(Self {
@@ -214,8 +216,8 @@ impl Drop for GuardedCommand {
     }
 }
 
-/// Sends the command's standard input to the guard over the socket. The socket itself is the guard's standard input, so
-/// the command inherits no extra descriptor.
+/// Passes the descriptor for the command's standard input to the guard over the socket. The socket itself is the
+/// guard's standard input, so the command inherits no extra descriptor.
 fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     // A terminal is not passed on, because the command could consume input that is meant for the shell.
     let stdin: OwnedFd = match io::stdin().is_terminal() {
@@ -274,7 +276,8 @@ fn supervise_guard(
             };
             tree::kill_all(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
         }
-        notify(CommandEvent::Notice(format!("the command's guard has ended with {code}, and the command with it")));
+        let notice = format!("the command has ended, because its guard process has ended with exit code {code}");
+        notify(CommandEvent::Notice(notice));
         CommandExit { code, was_interrupted: false }
     });
     notify(CommandEvent::Ended(command_exit));

@@ -45,7 +45,7 @@ pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, Comman
 pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
-        return CommandError::system("follow the parent process", error);
+        return CommandError::system("request the parent-death signal", error);
     }
     // The parent may have ended before the signal was requested.
     if std::os::unix::process::parent_id() != parent {
@@ -54,8 +54,8 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Without this early check, a standby process that waits for a lock would notice the
-/// problem only when it gets the lock.
+/// Fails if a program cannot be run. Without this early check, a process that waits for a lock before it runs the
+/// program would notice the problem only when it gets the lock.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
@@ -74,7 +74,7 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
     Err(first_error.unwrap_or_else(|| {
         let advice = match Path::new(program).is_file() {
             true => format!("; for the file in this directory, write ./{}", program.display()),
-            false if program.as_bytes().contains(&b' ') => "; for a line of the shell, write: sh -c 'LINE'".to_owned(),
+            false if program.as_bytes().contains(&b' ') => "; for a shell command line, write: sh -c 'LINE'".to_owned(),
             false => String::new(),
         };
         CommandError::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{advice}", program.display()))

@@ -1,6 +1,7 @@
 //! Finds and kills the descendants of this process, whatever process group or session they are in.
 //!
-//! A subreaper becomes the parent of every orphan below it, so even a daemon remains a descendant of the subreaper.
+//! A subreaper (`PR_SET_CHILD_SUBREAPER` on Linux) adopts each of its descendants whose parent exits. So even a daemon
+//! remains a descendant of the subreaper.
 
 use crate::exit::CommandError;
 use iosdb_core::Span;
@@ -35,7 +36,8 @@ impl Process {
     }
 }
 
-/// Fails if descendants cannot be found. A `/proc` from another PID namespace would list the wrong processes.
+/// Fails unless `/proc` belongs to the PID namespace of this process. Descendants are looked up in `/proc`, and that of
+/// another namespace would list the wrong processes.
 pub fn check() -> Result<(), CommandError> {
     let shows_self = fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == &*std::process::id().to_string());
     if cfg!(target_os = "linux") && !shows_self {
@@ -53,7 +55,8 @@ pub fn adopt_orphans() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// All descendants, parents first and zombies included, except for the `spared` ones and their descendants.
+/// All descendants of this process, including zombies. Parents come before their children. The `spared` processes and
+/// their descendants are left out.
 pub fn descendants(spared: &[Process]) -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let entries = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));

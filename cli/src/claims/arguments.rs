@@ -11,8 +11,9 @@ pub enum ClaimCommand {
     /// Run a command while holding a lock; `ios lock ls` lists holders and waiters
     ///
     /// The command and all its descendants end before the lock is released or can expire, even if this program is
-    /// stopped or killed. IOS_LOCK_TOKEN grows with each holder, and IOS_LOCK_KEY exists as long as the lock is held.
-    /// `etcdctl lock` takes the same locks.
+    /// stopped or killed. The command gets two environment variables: IOS_LOCK_TOKEN is a number that grows with each
+    /// holder, and IOS_LOCK_KEY names a key that exists as long as the lock is held. `etcdctl lock` takes the same
+    /// locks.
     #[command(before_help = "Examples:\n  ios lock backup -- ./backup.sh\n  ios lock backup --try -- ./backup.sh\n  \
                              ios lock backup --once-per 1d -- ./backup.sh\n  ios lock ls")]
     Lock {
@@ -68,8 +69,8 @@ pub enum ClaimCommand {
     /// Keep a key in the store while a command runs
     ///
     /// The command starts after the key is written, and the key is deleted when the command ends. During an outage the
-    /// command keeps running. An expired or deleted key is written again. If a restored cluster replaces
-    /// this one, the command is stopped, and the exit code is 6.
+    /// command keeps running. An expired or deleted key is written again. If the cluster is replaced by one restored
+    /// from a backup, the command is stopped, and the exit code is 6.
     #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
     Register(Register),
 }
@@ -99,7 +100,8 @@ pub struct RunOptions {
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]
     pub r#try: bool,
-    /// If the command is skipped because of another holder, exit silently with this code instead of 9 or 3
+    /// If the command is skipped, exit silently with this code instead of 9 (another holder) or 3 (already run in this
+    /// period)
     #[arg(long, value_name = "CODE")]
     pub conflict_exit_code: Option<u8>,
     /// The command and its arguments

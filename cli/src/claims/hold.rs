@@ -1,4 +1,5 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit.
+//! *Claim* is the common term for all three.
 
 use super::{
     CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable, requests::check_cluster,
@@ -92,7 +93,7 @@ pub fn run(
     if command_exit.was_interrupted {
         let code = command_exit.code;
         notice(format_args!(
-            "ios: the lock could not be kept, so the command was interrupted; it has ended with {code}"
+            "ios: the lock could not be kept, so the command was interrupted; it ended with exit code {code}"
         ));
         return Ok(EXIT_LOCK_LOST);
     }
@@ -144,7 +145,7 @@ impl Holder<'_> {
                 Ok(ClaimEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
                 Ok(ClaimEvent::Signal(SIGWINCH) | ClaimEvent::Command(_)) => {}
                 Ok(ClaimEvent::Signal(signal)) => {
-                    notice(format_args!("{} ignored: no command runs", signals::name(signal)))
+                    notice(format_args!("{} ignored: no command is running", signals::name(signal)))
                 }
                 Ok(ClaimEvent::ClusterReplaced(_)) => unreachable!("only `ios register` sends this event"),
                 Err(_) if check_at < wait_deadline => {

@@ -1,5 +1,5 @@
 //! `ios lock`, `ios elect`, `ios semaphore` and `ios register` run a command while holding a lock, leadership, permit
-//! or registration. `ios leader` shows who leads.
+//! or registration. These four are called *claims*. `ios leader` shows who leads an election.
 
 pub mod arguments;
 mod election;

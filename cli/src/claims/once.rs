@@ -12,10 +12,10 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The key prefix for records of successful runs. It is outside the lock's prefix `NAME/`, where every key counts as a
-/// holder.
+/// The key prefix for records of successful runs. The records must be outside the lock's prefix `NAME/`, because every
+/// key there counts as a holder of the lock.
 const PREFIX: &[u8] = b".ios/once-per/";
-/// A period's lease is 10% shorter than the period (see [`ttl`]). This constant is the maximum difference.
+/// A period's lease is shorter than the period by 10%, but by no more than this (see [`ttl`]).
 const TOLERANCE_MAX: Span = Span::secs(600);
 
 /// A period in which the command has not succeeded yet.
@@ -28,12 +28,13 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
-        // A run with a longer `--once-per` leaves a record that outlives this period. So the record's age matters too.
+        // An earlier run with a longer `--once-per` may have left a record that outlives this period. So a record
+        // prevents the run only if the record is younger than this period, or has no lease.
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
             let why = format!(
-                "not run: it has already succeeded in this period: {}\nto allow another run: ios delete {}",
+                "not run: the command has already succeeded in this period: {}\nto allow another run: ios delete {}",
                 super::printable(&record.bytes),
                 quoted(&String::from_utf8_lossy(&key))
             );

@@ -104,6 +104,7 @@ impl Registration<'_> {
     /// replaced.
     fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
+        // An error's exit code serves as its kind: consecutive errors of the same kind are reported only once.
         let (mut renew_at, mut last_error_exit) = (clock.now() + interval, None);
         while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {
             let started = clock.now();
@@ -139,21 +140,26 @@ impl Registration<'_> {
         };
         let key = self.key.escape_ascii();
         // The first write with a new lease overwrites the key, which may be left over from a crashed run. Later
-        // renewals do not overwrite another client's value, or two registrations would overwrite each other forever.
+        // renewals do not overwrite another client's value. If they did, two registrations of the same key would
+        // overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {
             let overwritten = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
             return if entry.lease == lease { Ok(false) } else { Err(overwritten()) };
         }
-        // The comparisons succeed if the key exists without a lease. The key is written only if they fail.
+        // A permanent key (one without a lease) must not be overwritten. The comparisons detect such a key, so the put
+        // is in the `otherwise` branch.
         let write = Transaction::new()
             .when(Compare::present(self.key))
             .when(Compare::lease(self.key, Relation::Equal, LeaseId::NONE))
             .otherwise(Operation::put_with_lease(self.key, self.value, lease));
         let is_permanent = store.commit(&write)?.succeeded;
         if is_permanent {
-            let why = format!("not done: {key} exists without a lease, and would be deleted; register another key");
+            let why = format!(
+                "not done: {key} exists without a lease. Registering it would overwrite it, and delete it when the \
+                 registration ends; register another key"
+            );
             return Err(CommandError::new(Exit::NotDone, why));
         }
         self.is_written = true;

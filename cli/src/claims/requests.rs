@@ -1,4 +1,5 @@
-//! Store requests shared by the claim commands, and the mapping from store errors to exit codes.
+//! Store requests that the claim commands (`ios lock`, `ios elect` and others) share, and the mapping from store errors
+//! to exit codes.
 
 use crate::exit::{CommandError, Exit};
 use iosdb_client::{BriefReply, ExecutionError, LeaseId, Store, StoreError};
@@ -31,7 +32,7 @@ pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     }
 }
 
-/// Grants a lease in preparation for a write. A failure is reported as "the write was not done".
+/// Grants the lease that a following write will use. A failure is reported as "the write was not done".
 pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
     store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }

@@ -24,7 +24,7 @@ pub enum Config {
     #[command(before_help = "Examples:\n  ios config show ios.toml\n  ios config show ios.toml --origin\n  \
                              IOS_NODE_MAX_BATCH=64 ios config show --origin --config ios.toml")]
     Show {
-        /// Configuration file [default: the one of --config, or else the built-in configuration]
+        /// Configuration file [default: the file given with --config, or else the built-in configuration]
         file: Option<PathBuf>,
         /// Add the origin of each value: a line of the file, an environment variable, or the default
         #[arg(long)]
@@ -33,7 +33,7 @@ pub enum Config {
     /// Check a configuration; the exit code is 2 if it is invalid
     #[command(before_help = "Example:\n  ios config check ios.toml")]
     Check {
-        /// Configuration file [default: the one of --config, or else the built-in configuration]
+        /// Configuration file [default: the file given with --config, or else the built-in configuration]
         file: Option<PathBuf>,
     },
     /// Convert a configuration file of the old INI format to an equivalent ios.toml
@@ -53,13 +53,13 @@ pub enum Config {
 
 #[derive(Args, Clone, Debug)]
 pub struct Example {
-    /// Number of members [default: one for each of several hosts, or else 3]
+    /// Number of members [default: the number of hosts if --host names several, or else 3]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64))]
     pub nodes: Option<u8>,
     /// How the members replicate requests
     #[arg(long, value_enum, default_value_t = Preset::Simple)]
     pub preset: Preset,
-    /// Host name or IP address of each member, or one for all of them
+    /// Host name or IP address of each member, or a single host for all members
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
     #[arg(default_value = "127.0.0.1")]
     pub hosts: Vec<String>,
@@ -204,16 +204,20 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
-    // A port is open if it accepts connections without TLS.
-    let is_open = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
+    let allows_plaintext = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
     let unencrypted = file.members.iter().flat_map(|member| {
-        let for_peers = Some(member.peer_listen_address()).filter(|_| is_open(file.tls.for_peers(member.id)));
-        let for_clients = member.client_listen_addresses().filter(|_| is_open(file.tls.for_clients(member.id)));
+        let for_peers = Some(member.peer_listen_address()).filter(|_| allows_plaintext(file.tls.for_peers(member.id)));
+        let for_clients =
+            member.client_listen_addresses().filter(|_| allows_plaintext(file.tls.for_clients(member.id)));
         for_peers.into_iter().chain(for_clients)
     });
     let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
-        let refusal = if file.tls.insecure { "" } else { ". A member refuses that; see `ios tls init --help`" };
+        let refusal = if file.tls.insecure {
+            ""
+        } else {
+            ". A member refuses to listen on such an address; see `ios tls init --help`"
+        };
         warnings.push(format!("{}: reachable from other machines, without TLS{refusal}", exposed.join(", ")));
     }
     warnings
@@ -227,7 +231,7 @@ impl Example {
             ([host], nodes) => return Ok(vec![host; nodes.unwrap_or(3).into()]),
             _ if count > NODES_MAX => format!("--host names {count} hosts, but an example has at most {NODES_MAX}"),
             (_, Some(nodes)) if usize::from(nodes) != count => {
-                format!("--host names {count} hosts for {nodes} members; name one for each, or leave out -n")
+                format!("--host names {count} hosts for {nodes} members; name one host per member, or leave out -n")
             }
             (hosts, _) => return Ok(hosts.iter().collect()),
         };
@@ -246,7 +250,7 @@ impl Example {
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
              \n\
              [cluster]                       # the same for all members; later changed with `ios cluster set`\n\
-             quorum = \"{quorum}\"             # `ios quorum {quorum} -n {nodes}` prints what it survives\n\
+             quorum = \"{quorum}\"             # `ios quorum {quorum} -n {nodes}` prints which failures it survives\n\
              \n\
              [node]                          # settings of each member\n\
              thrifty = \"{thrifty}\"\n\
@@ -351,6 +355,7 @@ mod tests {
 
     #[test]
     fn unsafe_settings_and_exposed_addresses_cause_warnings() {
+        // The word `exposed` in `text` is not a setting. It gives the member a client address outside loopback.
         let warning_count = |text: &str| {
             let member = "[[member]]\nid = 0\npeer = \"127.0.0.1:1\"\nclient = \"CLIENT:2\"\n";
             let client = if text.contains("exposed") { "10.0.0.1" } else { "127.0.0.1" };

@@ -118,8 +118,9 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
                 }
-                // Keys of `[[member]]` have no defaults, so a missing key is an error unless it is optional. `write`
-                // tells the two kinds apart: it returns `Some` for a required key, and `None` for an optional one.
+                // Keys of `[[member]]` have no defaults, so a missing key is an error unless the key is optional.
+                // `setting.write` formats the draft's value as TOML. It returns `None` for an optional key that is not
+                // set, so `Some` means here that the key is required.
                 (None, None) if section == "member" && (setting.write)(draft).is_some() => {
                     let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
                     return Err(self.error_at(table_line, message));
@@ -164,8 +165,8 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// Creates an error about the settings `keys`, each written as `key` or `section.key`. The error points to the
-    /// first of them that is set explicitly: to its line in the file, or to its variable.
+    /// Creates an error about the settings `keys`, each written as `key` or `section.key`. The error names the
+    /// line or the environment variable of the first of these settings that is set explicitly.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
         let explicit = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {
@@ -196,7 +197,7 @@ impl<'t> Document<'t> {
 /// with an unknown key, or a known key with a missing or misspelled section, such as `IOS_MAX_BATCH`.
 fn variable_hint(name: &str) -> Option<String> {
     let settings = SETTINGS.iter().filter(|setting| setting.section != "member");
-    // `ios watch --exec` passes `IOS_KEY` to its command, which may run `ios` again.
+    // `IOS_KEY` is not a misspelled setting: `ios watch --exec` passes it to a command, which may run `ios` again.
     if name == "IOS_KEY" || settings.clone().any(|setting| setting.variable() == name) {
         return None;
     }

@@ -6,8 +6,8 @@
 //! key = "a; b \" c"     ; quoted values may contain ; and #, and the escapes \" \\ \n \t
 //! key                   ; the same as key = true
 //! ```
-//! Unknown names are errors that suggest the nearest known one. A key that is set twice is an error too (the
-//! prototype silently used the last value), except in sections that are lists.
+//! An unknown name is an error, whose message suggests the most similar known name. A key that is set twice is an error
+//! too (the prototype silently used the last value), except in sections that are lists.
 
 use super::ConfigError;
 use iosdb_core::closest_name;
@@ -152,7 +152,7 @@ fn parse_escape(rest: &mut Chars<'_>) -> Result<char, String> {
         Some('n') => Ok('\n'),
         Some('t') => Ok('\t'),
         Some(other) => Err(format!("unknown escape \\{other}; write \\\\ for a backslash")),
-        None => Err("a \\ at the end does not continue the line; write it as one line".to_owned()),
+        None => Err("a \\ at the end does not continue the line; write the value on one line".to_owned()),
     }
 }
 
@@ -164,13 +164,13 @@ impl IniEntry<'_> {
 
     /// An error about this entry's value. `expected` describes valid values.
     pub fn invalid_value(&self, expected: &str) -> ConfigError {
-        let found = self.value.as_ref().map_or("absent".to_owned(), |value| format!("\"{value}\""));
-        self.error(format!("{} in [{}] must be {expected}, not {found}", self.key, self.section))
+        let found = self.value.as_ref().map_or("but has no value".to_owned(), |value| format!("not \"{value}\""));
+        self.error(format!("{} in [{}] must be {expected}, {found}", self.key, self.section))
     }
 
     /// The value, which must not be empty.
     pub fn text(&self) -> Result<&str, ConfigError> {
-        self.value.as_deref().filter(|value| !value.is_empty()).ok_or_else(|| self.invalid_value("a text"))
+        self.value.as_deref().filter(|value| !value.is_empty()).ok_or_else(|| self.invalid_value("some text"))
     }
 
     /// The value as a whole number from `min` to `max`.
@@ -236,7 +236,7 @@ mod tests {
         check("[one]\nsize = \\x", expect![[r#"x.conf:2: unknown escape \x; write \\ for a backslash"#]]);
         check(
             "[one]\nsize = 3 \\",
-            expect![[r#"x.conf:2: a \ at the end does not continue the line; write it as one line"#]],
+            expect![[r#"x.conf:2: a \ at the end does not continue the line; write the value on one line"#]],
         );
         check("[one]\nsize 3", expect![[r#"x.conf:2: "size 3" is neither [section] nor key = value"#]]);
     }
@@ -252,13 +252,13 @@ mod tests {
         assert_eq!(message, "x.conf:9: Size in [one] must be a whole number from -1 to 3, not \"4\"");
         assert_eq!(
             entry(None).number(0, 3).unwrap_err().message,
-            "Size in [one] must be a whole number from 0 to 3, not absent"
+            "Size in [one] must be a whole number from 0 to 3, but has no value"
         );
         assert_eq!([Some("YES"), Some("off"), None].map(|text| entry(text).boolean()), [Ok(true), Ok(false), Ok(true)]);
         assert_eq!(
             entry(Some("maybe")).boolean().unwrap_err().message,
             "Size in [one] must be true or false, not \"maybe\""
         );
-        assert_eq!(entry(Some("")).text().unwrap_err().message, "Size in [one] must be a text, not \"\"");
+        assert_eq!(entry(Some("")).text().unwrap_err().message, "Size in [one] must be some text, not \"\"");
     }
 }

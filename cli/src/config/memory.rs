@@ -16,8 +16,8 @@ impl ClusterFile {
         self.memory.unwrap_or_else(|| (memory_limit() / 2).max(MEMORY_MIN))
     }
 
-    /// The budget for state and history together. Leaves headroom for the allocator, which rounds sizes up by up to a
-    /// third.
+    /// The budget for the store's state and history together. It leaves headroom for the allocator, whose rounding can
+    /// make an allocation a third larger.
     fn store_bytes(&self) -> u64 {
         (self.memory_budget() - PROGRAM_BYTES) / 3 * 2
     }
@@ -27,7 +27,7 @@ impl ClusterFile {
         (self.memory_budget() / divisor).min(default as u64) as usize
     }
 
-    /// The options of the node, with its queues and its log within the budget.
+    /// The options of the node, with the limits of its queues and its log lowered to fit the budget.
     pub fn node_options(&self) -> Options {
         let Options { limits, watch_memory, .. } = self.options;
         let limits = Limits {
@@ -41,7 +41,8 @@ impl ClusterFile {
     }
 
     pub fn client_limits(&self) -> ClientLimits {
-        // An idle HTTP connection takes about 40 KiB, which `clients_memory` does not count.
+        // By default, allow one connection per 128 KiB of the budget: an idle HTTP connection takes about 40 KiB, which
+        // `clients_memory` does not count.
         let connections = self.clients_max.unwrap_or(self.share(128 << 10, self.limits.connections));
         let memory = self.clients_memory.unwrap_or(self.share(4, self.limits.memory));
         ClientLimits { connections, memory, ..self.limits }

@@ -40,20 +40,20 @@ pub struct ClusterFile {
     pub members: Vec<MemberConfig>,
     /// The replicated settings, which all members must agree on.
     pub configuration: Configuration,
-    /// The per-member settings, except for durability and client limits.
+    /// The per-member settings, except for those in `persistence` and `limits`.
     pub options: Options,
     pub persistence: Persistence,
     /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
     /// The memory budget in bytes. `None` means half of the container's or machine's memory.
     pub memory: Option<u64>,
-    /// `clients_max` and `clients_memory` override the values in `limits`. `None` means that the value is derived from
-    /// the memory budget.
+    /// `clients_max` and `clients_memory` override the corresponding values in `limits`. If one of these two fields is
+    /// `None`, its value is derived from the memory budget.
     pub clients_max: Option<usize>,
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.
     pub history_time: Span,
-    /// The storage quota in bytes. `None` means a share of the budget.
+    /// The storage quota in bytes. `None` means that the quota is derived from the memory budget.
     pub max_state_bytes: Option<u64>,
     pub tls: TlsTable,
     pub etcd_version: Version,
@@ -62,7 +62,8 @@ pub struct ClusterFile {
     pub replace_after: Span,
 }
 
-/// Whether an empty data directory replaces a lost disk automatically, or only on an operator's command.
+/// Whether a member that has lost its disk rejoins with an empty data directory automatically, or only on an operator's
+/// command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Replace {
     Manual,
@@ -125,9 +126,9 @@ impl ClusterFile {
         Self::parse_with("built-in", &single_member_file(), &variables())
     }
 
-    /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. `replace` is
-    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`. `[tls]` is
-    /// also removed, because its certificates are for other hosts.
+    /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. The text is
+    /// meant for a new cluster, so two more parts are removed: the setting `replace`, because a member with
+    /// `replace = "auto"` refuses `--init`, and the table `[tls]`, because its certificates are for other hosts.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -140,7 +141,8 @@ impl ClusterFile {
         Ok((tables.to_string(), members))
     }
 
-    /// Parses and validates the text of a file. Ignores environment variables. `file` is its name in errors.
+    /// Parses and validates the text of a file. Ignores environment variables. `file` is the file name that errors
+    /// show.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         Ok(Self::parse_with(file, text, &[])?.0)
     }
@@ -159,7 +161,7 @@ impl ClusterFile {
         Ok((Self::validate(draft, &document)?, document.resolved_settings))
     }
 
-    /// Checks the rules that involve several settings, and the bounds that the core sets.
+    /// Checks the rules that involve several settings, and the limits that `iosdb_core` puts on their values.
     fn validate(draft: Draft, document: &Document<'_>) -> Result<Self, ConfigError> {
         let Draft { mut file, mut cluster, .. } = draft;
         if file.members.is_empty() {
@@ -244,8 +246,8 @@ fn variables() -> Vec<(String, String)> {
     ours.filter(|(name, _)| name.starts_with("IOS_")).collect()
 }
 
-/// The environment variables to include in a member's restart command. Those of `[unsafe]` are left out, so that an
-/// operator who pastes the command does not set them by accident.
+/// The environment variables to include in a member's restart command. Variables for the settings in `[unsafe]` are
+/// left out, so that an operator who pastes the command does not set them by accident.
 pub fn persistent_variables() -> Vec<(String, String)> {
     let kept_settings = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
     variables()

@@ -11,13 +11,14 @@
 //! | `ExplicitCommit`, `ThriftyQuorum` | `[node] explicit_commit`, `thrifty` |
 //! | `[performance]` `WindowSize` | `[cluster] window` |
 //! | `BatchInterval` in ms, `MaxBatch`, `SnapshotInterval`, `Length` | `[node] batch_interval`, `max_batch`, `snapshot_interval`, `length` |
-//! | `[application]` `Name` | nothing: Ios always runs the store. `dummy` becomes a comment that says so |
+//! | `[application]` `Name` | no setting, because Ios always runs the store. `dummy` becomes a comment |
 //! | `[unsafe]` `DumpPersistentStorage` | `[unsafe] forget` |
-//! | `PersistenceMode` none; fsync or dsync, osync, direct | `[unsafe] persistence` none; `[journal] persistence` dsync, odsync, direct |
+//! | `PersistenceMode` none | `[unsafe] persistence` none |
+//! | `PersistenceMode` fsync, dsync, osync, direct | `[journal] persistence` dsync, dsync, odsync, direct |
 //!
-//! Older files have the keys of `[algorithm]` and `[performance]` in `[options]`, and `ParticipantResponse` instead of
-//! `ParticipantHandle`. Client configuration files have `[servers]` too. Most of their `[parameters]` have no
-//! equivalent and become comments. Settings that cannot be converted are errors.
+//! Older files put the keys of `[algorithm]` and `[performance]` into `[options]`, and use `ParticipantResponse`
+//! instead of `ParticipantHandle`. Client configuration files have `[servers]` too. Most of their `[parameters]` have
+//! no equivalent and become comments. Any other setting that cannot be converted is an error.
 
 use super::{
     ClusterFile, ConfigError,
@@ -122,7 +123,7 @@ const OPTIONS: SectionKeys = SectionKeys::unique(
         "Application",
     ],
 );
-const KNOWN: [SectionKeys; 10] = [
+const KNOWN_KEYS: [SectionKeys; 10] = [
     SectionKeys::list("servers", &["address"]),
     SectionKeys::list("peers", &["address"]),
     SectionKeys::list("clients", &["address"]),
@@ -140,7 +141,7 @@ impl Translation {
     /// Parses `text`. `file` is the file name that errors show.
     fn new(file: &str, text: &str) -> Result<Self, ConfigError> {
         let invalid = |message: &str| ConfigError { file: file.to_owned(), line: None, message: message.to_owned() };
-        let entries = ini::read(file, text, &KNOWN)?;
+        let entries = ini::read(file, text, &KNOWN_KEYS)?;
         let mut translation = Self::default();
         translation.add_members(&entries)?;
         if translation.members.is_empty() {
@@ -197,9 +198,9 @@ impl Translation {
         let (peers, clients): (Vec<_>, Vec<_>) = (section("peers").collect(), section("clients").collect());
         if let Some(last) = peers.last().or(clients.last()).filter(|_| peers.len() != clients.len()) {
             let (peers, clients) = (peers.len(), clients.len());
-            return Err(
-                last.error(format!("[peers] has {peers} addresses and [clients] {clients}; each server needs both"))
-            );
+            return Err(last.error(format!(
+                "[peers] has {peers} addresses, but [clients] has {clients}; each server must be in both"
+            )));
         }
         for (id, (peer, client)) in peers.into_iter().zip(clients).enumerate() {
             self.add_member(id, peer, peer.text()?, client.text()?);
@@ -218,7 +219,7 @@ impl Translation {
         match entry.text()? {
             "kv-store" => {}
             "dummy" => {
-                let text = "# The application dummy is gone: this cluster runs the key-value store, which has no ping";
+                let text = "# The `dummy` application is gone: this cluster runs the key-value store, without ping";
                 self.cluster.push(Line { text: text.to_owned(), source_line: entry.line });
             }
             _ => return Err(entry.invalid_value("kv-store or dummy")),
@@ -301,7 +302,8 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
     match entry.text()? {
         mode @ ("none" | "dsync" | "direct") => Ok(mode),
-        // These modes of the prototype also sync the timestamps of files, which costs a write and protects nothing.
+        // In the prototype, the following modes also sync the timestamps of files. That costs a write and protects
+        // nothing, so each is converted to the mode that syncs only data.
         "fsync" => Ok("dsync"),
         "osync" | "o_sync" => Ok("odsync"),
         _ => Err(entry.invalid_value("none, fsync, dsync, osync or direct")),
@@ -376,7 +378,7 @@ PersistenceMode = osync
             index_exclusivity = true
             implicit_commit = true
             window = 5
-            # The application dummy is gone: this cluster runs the key-value store, which has no ping
+            # The `dummy` application is gone: this cluster runs the key-value store, without ping
 
             [node]
             delegate = "1"
@@ -459,7 +461,7 @@ PersistenceMode = osync
         assert_eq!(older.options.participant, Participant::Forward);
         check(
             "[peers]\naddress = 127.0.0.1:8090\naddress = 127.0.0.1:8091\n[clients]\naddress = 127.0.0.1:8080\n",
-            expect!["server.conf:3: [peers] has 2 addresses and [clients] 1; each server needs both"],
+            expect!["server.conf:3: [peers] has 2 addresses, but [clients] has 1; each server must be in both"],
         );
         check(
             &format!("{SERVERS}[clients]\naddress = 127.0.0.1:8080\n"),
@@ -487,7 +489,7 @@ PersistenceMode = osync
                 r#"server.conf:2: address in [servers] must be ip:peerport:clientport, such as 127.0.0.1:8090:8080, not "127.0.0.1:8080""#
             ]],
         );
-        // These errors are found in the converted file.
+        // The following errors are detected only when the converted file is parsed.
         check(
             &format!("{SERVERS}\n[performance]\nWindowSize = 5000"),
             expect!["server.conf:6: window 5000 is not within 1 to 4096"],
@@ -518,7 +520,7 @@ PersistenceMode = osync
         let client = convert("client.conf", &format!("{SERVERS}{parameters}Application = dummy\n")).unwrap();
         let file = ClusterFile::parse("ios.toml", &client).unwrap();
         assert_eq!(file.members.len(), 2);
-        assert!(client.contains("# The application dummy is gone"), "{client}");
+        assert!(client.contains("# The `dummy` application is gone"), "{client}");
         assert!(client.contains("# Timeout has no equivalent\n") && client.contains("# BeforeForce has"), "{client}");
         check(
             &format!("[addresses]\naddress = 127.0.0.1:8080\naddress = 127.0.0.1:8081\n{parameters}"),

@@ -1,5 +1,5 @@
-//! The table of all settings. Parsing, suggestions for unknown keys, `ios config show`, `ios cluster set`,
-//! `ios cluster show` and the reference in `docs/configuration.md` derive from it.
+//! The table of all settings. It drives the parser, the suggestions for unknown keys, `ios config show`,
+//! `ios cluster set`, `ios cluster show` and the reference in `docs/configuration.md`.
 //!
 //! To add a setting, add a field with its default to the struct that uses it, and a row here. Then `UPDATE_EXPECT=1
 //! cargo test -p iosdb reference` rewrites the reference.
@@ -39,8 +39,8 @@ pub(super) struct Setting {
     pub change: Option<fn(&Draft) -> Change>,
 }
 
-/// Each row is a doc comment followed by `key: type => field of Draft;`. A row that ends in `, Change::X;` can also be
-/// changed with `ios cluster set`.
+/// Each row is a doc comment followed by `key: type => field of Draft;`. If a row ends in `, Change::X;`, its setting
+/// can also be changed with `ios cluster set`.
 macro_rules! settings {
     ($(
         [$section:literal]
@@ -71,11 +71,11 @@ settings! {
     lease: values::lease() => cluster.lease, Change::Lease;
     /// A client session expires after this much log time without a request. In a running cluster it can only grow.
     session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
-    /// A fixed limit of the history: above this many bytes, the store discards its oldest revisions. By default,
-    /// `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
+    /// A hard limit on the size of the history: above this many bytes, the store discards its oldest revisions. By
+    /// default, `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
     history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
-    /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
-    /// no-ops first.
+    /// Guarantees that no index ever carries two different client batches. To ensure this, a new leader first proposes
+    /// a full window of no-ops.
     index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
     /// An `Accept` carries no commit index. Instead, an `Accept` of index i implies that everything up to i - `window`
     /// is committed.
@@ -106,18 +106,18 @@ settings! {
     listen_metrics: values::address().optional() => member.listen.metrics;
 
     ["node"]
-    /// With "auto", a member whose data directory is empty joins the running cluster and takes the vote of its old
-    /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
-    /// a lost disk, and the intact old disk would lose its vote permanently.
+    /// With "auto", a member whose data directory is empty joins the running cluster and replaces its old disk as a
+    /// voter; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks
+    /// like a lost disk, and the intact old disk would lose its vote permanently.
     replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
-    /// With `replace = "auto"`, a new disk takes the vote once a quorum of the other members has not heard from the
+    /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
     replace_after: duration() => file.replace_after;
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
     /// changes nothing in what Ios serves.
     etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
-    /// The memory budget of this member. The quota and the memory for history, log, clients and watches derive from it.
-    /// The default is half of the memory of the container or the machine.
+    /// The memory budget of this member. It determines the storage quota, and the memory limits for the history, the
+    /// log, clients and watches. The default is half of the memory of the container or the machine.
     memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
@@ -137,15 +137,15 @@ settings! {
     /// The maximum number of etcd calls in progress per worker thread (see `threads`). A stream of watches or
     /// keep-alives is one call.
     calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
-    /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may have
-    /// 512 KiB more. Set it on all members.
+    /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may be 512 KiB
+    /// larger than this. Set this limit on all members.
     max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
         => file.limits.request_bytes;
     /// The maximum number of compares in an etcd transaction, and of operations in each branch, like etcd's
     /// `--max-txn-ops`.
     max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
-    /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
-    /// them. Deletions, leases and reads go on. The default is almost half of `memory`.
+    /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
+    /// Deletions, leases and reads still work. The default is almost half of `memory`.
     max_state_bytes: size().optional() => file.max_state_bytes;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     explicit_commit: boolean() => file.options.explicit_commit;
@@ -163,28 +163,31 @@ settings! {
     max_batch: number() => file.options.max_batch;
     /// The maximum payload of one batch. A larger request gets a batch of its own.
     max_batch_bytes: size() => file.options.max_batch_bytes;
-    /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: it
-    /// waits only for clients that were recently active, and at most 1 ms, or 4 ms under many concurrent writes.
+    /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: the
+    /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if there
+    /// are many concurrent writes.
     batch_interval: duration() => file.options.batch_interval;
     /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
     queue_max: number() => file.options.queue_max;
-    /// At most this many leader reads, and this many quorum reads, may wait for a confirmation or for the log to be
-    /// applied. After that stage, at most this many reads in total may wait for their response.
+    /// The maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads
+    /// that are ready to be answered. A read waits until it is confirmed and enough of the log is applied.
     reads_max: number() => file.options.reads_max;
-    /// The threshold of the slow request log, which shows the time of each phase. Zero turns it off.
+    /// Requests that take at least this long are logged, with the time spent in each phase. Zero turns this logging
+    /// off.
     slow_request: duration() => file.options.slow_request;
     /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
     snapshot_interval: number() => file.options.snapshot_interval;
-    /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least that
-    /// snapshot's size (or by the size of the state, if that is larger and above 32 MiB). So restart time and log size
-    /// follow the size of the state, and the cost of snapshots follows the writes. A compaction triggers a snapshot
-    /// too, if the discarded history is at least this size and at least half the size of the remaining state. Zero
-    /// turns both rules off.
+    /// A snapshot is also taken when the log has grown by this many bytes since the last snapshot, and by at least that
+    /// snapshot's size. If the state exceeds 32 MiB, the log must also have grown by the state's size. So restart time
+    /// and log size stay proportional to the state, and the cost of snapshots stays proportional to the writes. A
+    /// compaction triggers a snapshot too, if the discarded history is at least this size and at least half the size of
+    /// the remaining state. Zero turns both rules off.
     snapshot_growth: size() => file.options.snapshot_growth;
     /// The maximum number of batches in the log. At half of this limit, a snapshot is taken. At the limit, the leader
     /// refuses writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written
-    /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
+    /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces the one being sent, and the transfer
+    /// starts again.
     length: number() => file.options.length;
     /// Like `length`, but in bytes. It bounds disk space and restart time. A limit below four times the size of the
     /// state causes extra snapshots.
@@ -205,7 +208,7 @@ settings! {
     /// Certificate authorities, as PEM. A client that uses TLS then needs a certificate from one of them.
     client_ca: path().optional() => file.tls.client_ca;
     /// With "require", the default, clients must use TLS. With "accept" or "prefer", the member also serves any client
-    /// without TLS. With "accept", the list of members for etcd clients still has `http://`.
+    /// without TLS. With "accept", the member list that etcd clients receive still has `http://` URLs.
     clients: values::tls_mode().optional() => file.tls.clients;
     /// The certificate that this member presents to other members, as PEM. It must be valid for the host of its `peer`
     /// address, as a server and as a client.
@@ -224,8 +227,9 @@ settings! {
     admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;
-    /// Lets addresses that do not require TLS listen beyond loopback, and accept passwords. Anyone in that network can
-    /// read the traffic. If a `peer` address does not require TLS, they can also read and write all data.
+    /// Allows the member to listen beyond loopback and to accept passwords at addresses that do not require TLS. Anyone
+    /// in the network can then read the traffic. If a `peer` address does not require TLS, anyone can also read and
+    /// write all data.
     insecure: boolean() => file.tls.insecure;
 
     ["timing"]
@@ -241,13 +245,14 @@ settings! {
     persistence: values::sync_mode() => file.persistence;
     /// The size of a segment file, including header and id table.
     segment_bytes: size() => file.options.journal.segment_bytes;
-    /// The maximum number of records in one segment. Each needs a slot in the id table.
+    /// The maximum number of records in one segment. Each record needs a slot in the segment's id table, which holds a
+    /// second copy of the record's header.
     segment_records: number() => file.options.journal.segment_records;
     /// When a record is acknowledged: after the sync of its data ("lazy"), or after a second sync of its slot in the
     /// id table ("eager"). With "eager", recovery can locate corruption in the newest records too.
     seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
-    /// Pending slots of the id table are written on their own after this long without a group commit. Under continuous
-    /// load, they are written as part of a group commit once they have waited four times as long.
+    /// How long the journal must be idle before it writes the pending slots of the id table in a separate write. Under
+    /// continuous load, the slots wait four times as long, and are then written with the next group commit.
     seal_idle: duration() => file.options.journal.seal_idle;
 
     ["unsafe"]
@@ -307,7 +312,10 @@ pub fn parse_change(text: &str) -> Result<Change, String> {
     let (key, mut draft) = (key.trim(), Draft::default());
     let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
     else {
-        return Err(format!("{key} cannot be changed while the cluster runs; these can: {}", changeable_keys()));
+        return Err(format!(
+            "{key} cannot be changed while the cluster runs; only these settings can: {}",
+            changeable_keys()
+        ));
     };
     setting.set_text(&mut draft, value.trim()).map(|()| change(&draft))
 }

@@ -44,10 +44,12 @@ fn default_options() -> Options {
     Options { addresses: ClusterFile::parse("ios.toml", MEMBERS).unwrap().options.addresses, ..Options::default() }
 }
 
+/// Checks that parsing `text` fails with the expected error.
 fn check(text: &str, error: Expect) {
     error.assert_eq(&ClusterFile::parse("ios.toml", text).unwrap_err().to_string());
 }
 
+/// Like `check`, but appends `MEMBERS` to `text`.
 fn check_with_members(text: &str, error: Expect) {
     check(&format!("{text}{MEMBERS}"), error);
 }
@@ -234,15 +236,15 @@ fn unsafe_quorums_are_refused_with_a_reason() {
     check(
         &format!("[cluster]\nquorum = \"fixed:0\"\n{five_members}"),
         expect![
-            "ios.toml:2: quorum system fixed:0 of 5 members is unsafe: a phase 2 quorum of no members meets no \
-             phase 1 quorum, for instance {} and all 5; K must be from 1 to 5"
+            "ios.toml:2: quorum system fixed:0 of 5 members is unsafe: an empty phase 2 quorum intersects no \
+             phase 1 quorum, not even the set of all 5 members; K must be from 1 to 5"
         ],
     );
     check(
         &format!("[cluster]\nquorum = \"fixed:-1\"\n{five_members}"),
         expect![
-            "ios.toml:2: quorum system fixed:-1 of 5 members is unsafe: a phase 2 quorum of no members meets no \
-             phase 1 quorum, for instance {} and all 5; K must be from 1 to 5"
+            "ios.toml:2: quorum system fixed:-1 of 5 members is unsafe: an empty phase 2 quorum intersects no \
+             phase 1 quorum, not even the set of all 5 members; K must be from 1 to 5"
         ],
     );
     check(
@@ -255,7 +257,7 @@ fn unsafe_quorums_are_refused_with_a_reason() {
     check(
         &format!("[cluster]\nquorum = \"most\"\n{five_members}"),
         expect![[
-            r#"ios.toml:2: quorum in [cluster] must be a quorum system in quotes, such as "majority": unknown quorum system "most"; known are majority, non-strict-majority, all-in, one-in, fixed:K, weighted:..., grid:... and explicit:..."#
+            r#"ios.toml:2: quorum in [cluster] must be a quorum system in quotes, such as "majority": unknown quorum system "most"; the known systems are majority, non-strict-majority, all-in, one-in, fixed:K, weighted:..., grid:... and explicit:..."#
         ]],
     );
 }
@@ -445,7 +447,7 @@ fn cluster_set_accepts_the_same_values_as_the_file() {
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
     assert_eq!(cluster_values(&draft), cluster_values(file.configuration.draft()));
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
-    assert!(parse_change("heartbeat=1s").unwrap_err().contains("these can: quorum, window"));
+    assert!(parse_change("heartbeat=1s").unwrap_err().contains("only these settings can: quorum, window"));
     assert!(parse_change("session_ttl=60").unwrap_err().contains("must be a duration"));
 }
 

@@ -1,4 +1,4 @@
-//! The `[tls]` table: validates combinations of keys, and resolves each member's file paths.
+//! The `[tls]` table: validates combinations of its settings, and resolves each member's file paths.
 
 use iosdb_core::NodeId;
 use iosdb_net::tls::{PeerRules, TlsMode, TlsSettings};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// Expands to the member's id in paths, so that all members can share one `ios.toml`.
 const ID_PLACEHOLDER: &str = "{id}";
 
-/// The keys of `[tls]`. The table of settings describes them.
+/// The settings in `[tls]`. They are described in `settings.rs`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TlsTable {
     pub certificate: Option<PathBuf>,
@@ -27,7 +27,8 @@ pub struct TlsTable {
 }
 
 impl TlsTable {
-    /// Rejects a key that is set without another key that it needs. The error holds the offending key and a message.
+    /// Rejects a setting that is given without another setting that it needs. The error holds the name of the offending
+    /// setting and a message.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let certificate = ("certificate", self.certificate.is_some());
         let key = ("key", self.key.is_some());
@@ -49,7 +50,7 @@ impl TlsTable {
             (("revoked", self.revoked.is_some()), ("client_ca or peer_ca", client_ca.1 || peer_ca.1)),
         ];
         match needs.into_iter().find(|((_, is_set), (_, has_needed))| *is_set && !has_needed) {
-            Some(((key, _), (needed, _))) => Err((key, format!("{key} in [tls] needs {needed} too"))),
+            Some(((name, _), (needed, _))) => Err((name, format!("{name} in [tls] needs {needed} too"))),
             None => Ok(()),
         }
     }

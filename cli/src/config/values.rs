@@ -9,7 +9,8 @@ use toml::de::DeValue;
 type Reader<T> = Box<dyn Fn(&DeValue<'_>) -> Result<T, String>>;
 type Writer<T> = Box<dyn Fn(&T) -> Option<String>>;
 
-/// The type of a setting that is stored as a `T`. [`Setting`](super::settings::Setting) documents the fields below.
+/// The type of a setting that is stored as a `T`. The fields mean the same as the fields of the same names in
+/// [`Setting`](super::settings::Setting).
 pub(super) struct ValueType<T> {
     expected: String,
     read: Reader<T>,

@@ -48,7 +48,8 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     let address = subject.report.host.loopback.as_ref()?;
     let description = LISTENS_ON_LOOPBACK.describe(subject.report)?;
     let first_step = format!(
-        "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
+        "correct the entry for its host name in /etc/hosts on its machine, or set listen_peer = \"0.0.0.0:{}\" and \
+         listen_client likewise in {}",
         address.rsplit_once(':')?.1,
         subject.config_file()
     );
@@ -63,7 +64,7 @@ pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next_step = if member.node.is_some() {
         let mut next_step =
-            start(member).preceded_by("if its `client` address is right, find the process there and stop it");
+            start(member).preceded_by("if its `client` address is right, stop the process that uses that port");
         next_step.commands.insert(0, find_listener(port));
         next_step
     } else {
@@ -75,7 +76,7 @@ pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis
 /// Advice for a member that its peers can reach, although this machine cannot connect to its client port.
 pub(super) fn unreachable(member: &PolledMember) -> Advice {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
-    let mut text = format!("check that it listens on {} (`ss -ltn` there), and the firewalls", member.endpoint);
+    let mut text = format!("check that it listens on {} (`ss -ltn` there), and check the firewalls", member.endpoint);
     if member.endpoint.parse::<std::net::SocketAddr>().is_err() {
         text += &format!(
             "; `getent hosts {}` must print the same address here and there, and no loopback address such as 127.0.1.1",

@@ -1,4 +1,4 @@
-//! The next step for a finding: a sentence, and if possible complete shell commands.
+//! Advice on what to do about a finding of `ios doctor`: a sentence and, if possible, complete shell commands.
 
 use super::statuses;
 use crate::{
@@ -41,7 +41,7 @@ pub fn start(member: &PolledMember) -> Advice {
         )
         .into(),
         (None, None) => {
-            "start the member at this address, or correct the address (it is unknown to all reachable members)".into()
+            "start the member at this address, or correct the address (no reachable member knows the address)".into()
         }
     }
 }
@@ -63,14 +63,14 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
         return format!(
             "if it has never run, first prepare its directory like the others: `ios init --id {id} --config FILE \
-             --data DIRECTORY`, or `ios restore` if they begin with a backup"
+             --data DIRECTORY`, or `ios restore` if the others were restored from a backup"
         )
         .into();
     }
     let join_options = format!("--join {} --replace", other_endpoint(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.machine_suffix());
     match (&member.start, member.node) {
-        // A service cannot be given further arguments, and no other process may use its directory.
+        // A system service cannot be given `--join`, and no process outside the service may use its directory.
         (Some(start), _) if is_service(&start.launch.start) => {
             let text = format!(
                 "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto in \

@@ -15,7 +15,9 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
     let put_back = format!("if {} was moved or unmounted, put it back, and {RECOVERS}", subject.data_directory());
     if !has_writable_leader(subject) {
         let save = format!("ios ls --read stale --endpoints {} -o json", quoted(&subject.member.endpoint));
-        let text = format!("do not stop it: its memory may hold the last copy; {put_back}. Else save the data first");
+        let text = format!(
+            "do not stop it: its memory may hold the last copy of the data; {put_back}. Otherwise save the data first"
+        );
         return format!("{text}: `{save}`").into();
     }
     let mut advice = replace(subject.member, subject.members);
@@ -53,13 +55,13 @@ pub(super) fn disk_stalled(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
-    format!("stop other processes there, or raise the limits of this one: {RECOVERS}").into()
+    format!("stop other processes on its machine, or raise the member's resource limits: {RECOVERS}").into()
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
     let first_step = format!(
-        "if [unsafe] in {} has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` \
-         from [unsafe]",
+        "if [unsafe] in {} has `forget`, leave the member running and set up a new cluster; otherwise remove \
+         `persistence` from [unsafe]",
         subject.config_file()
     );
     restart(subject.member).preceded_by(&first_step)
@@ -90,8 +92,8 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
         return format!("a removed member stops automatically; to add a new member: `{add}`").into();
     }
     format!(
-        "with `--replace` or `replace = \"auto\"` it replaces the lost disk automatically, and its log says when; \
-         to make it a voter now: `ios member replace {id} --endpoints {endpoint}`"
+        "if the member runs with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log \
+         says when; to make it a voter now: `ios member replace {id} --endpoints {endpoint}`"
     )
     .into()
 }
@@ -113,15 +115,18 @@ pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn commits_stalled(_: &Subject<'_>) -> Advice {
-    "too few members store its writes: solve the problems of the others first".into()
+    "too few members store its writes: solve the problems of the other members first".into()
 }
 
 pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
-    "look for a leader that crashed, or a disk, network or processor that stalls, or raise `election_timeout`".into()
+    "look for a leader that crashed, or for a disk, network or processor that stalls; on a slow network, raise \
+     `election_timeout`"
+        .into()
 }
 
 pub(super) fn time_in_future(_: &Subject<'_>) -> Advice {
-    "correct the clocks of all members, and give revisions to --at, --from and --to; only a restore sets that time back"
+    "correct the clocks of all members; until that time has passed, use revisions instead of times with --at, --from \
+     and --to; only a restore sets the time of the history back"
         .into()
 }
 
@@ -131,8 +136,8 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     let node = subject.status.node;
     let (configured, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
     format!(
-        "if it has moved, tell the cluster: `ios member move {} --client {configured}`, with --peer if that has \
-         changed too; otherwise write {recorded} into {}, and restart it",
+        "if it has moved, tell the cluster: `ios member move {} --client {configured}`, and add --peer if the \
+         peer address has changed too; otherwise write {recorded} into {}, and restart the member",
         node.0,
         subject.config_file()
     )
@@ -143,12 +148,14 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
 
 pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
     let file = subject.config_file();
-    format!("raise `length`, `length_bytes` or `snapshot_block` in {file} and restart it, or use a faster disk").into()
+    format!("raise `length`, `length_bytes` or `snapshot_block` in {file} and restart the member, or use a faster disk")
+        .into()
 }
 
 pub(super) fn quota(subject: &Subject<'_>) -> Advice {
     let file = subject.config_file();
-    format!("delete keys (`ios delete --prefix PREFIX`), or raise `max_state_bytes` in {file} and restart it").into()
+    format!("delete keys (`ios delete --prefix PREFIX`), or raise `max_state_bytes` in {file} and restart the member")
+        .into()
 }
 
 pub(super) fn alarm(_: &Subject<'_>) -> Advice {
@@ -174,13 +181,13 @@ pub(super) fn backup_overdue(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {
-    "stop other processes there, or add memory: when memory runs out, the system kills the member".into()
+    "stop other processes on its machine, or add memory: when memory runs out, the system kills the member".into()
 }
 
 pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
     format!(
         "raise the hard limit to {} (`ulimit -Hn`, or LimitNOFILE of systemd), or lower `clients_max` in {}; then \
-         restart it",
+         restart the member",
         subject.report.host.files.used,
         subject.config_file()
     )
@@ -193,5 +200,5 @@ pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn unsuitable_certificate(_: &Subject<'_>) -> Advice {
-    "replace that file, and the key if it changes too: the member reads them within seconds".into()
+    "replace that file, and also the key file if the key changes: the member reads the new files within seconds".into()
 }

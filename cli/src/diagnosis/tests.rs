@@ -21,6 +21,8 @@ fn findings_for(members: &[PolledMember]) -> Vec<(bool, String)> {
         .collect()
 }
 
+/// Checks that `change` causes exactly one finding, whose text contains `expected`. `is_current` is true for a current
+/// problem, and false for a warning.
 #[track_caller]
 fn check(is_current: bool, expected: &str, change: impl FnOnce(&mut Report)) {
     let findings = findings_after_change(change);
@@ -164,7 +166,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
 }
 
 #[test]
-fn missing_member_during_bootstrap_is_advised_to_init() {
+fn advice_for_a_member_missing_during_bootstrap_is_to_run_init() {
     let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
@@ -173,7 +175,7 @@ fn missing_member_during_bootstrap_is_advised_to_init() {
 }
 
 #[test]
-fn foreign_cluster_at_a_member_address_gets_stop_and_start_commands() {
+fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands() {
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
     // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];

@@ -34,6 +34,7 @@ impl Finding {
         }
     }
 
+    /// The label of the finding: `wrong` for a current problem, and `soon` for a warning about a future problem.
     fn urgency(&self) -> &'static str {
         if self.is_current { "wrong" } else { "soon" }
     }

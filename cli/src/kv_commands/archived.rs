@@ -1,4 +1,5 @@
-//! `--archive`: the command does not ask the cluster. It replays an archive into an in-memory store, and reads that.
+//! `--archive`: instead of asking the cluster, the command replays an archive into an in-memory store, and reads from
+//! that store. An archive consists of *bases* (full backups) and *segments* (files with the changes after a base).
 
 use super::{
     arguments::{FromArchive, History, KvCommand},
@@ -76,7 +77,7 @@ struct Search<'a> {
 
 fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Exit, CommandError> {
     let Some(catalog) = &archive.catalog else {
-        let why = format!("{} has no history. That needs an archive from `ios backup --follow`", archive.location);
+        let why = format!("{} has no history; only an archive from `ios backup --follow` has one", archive.location);
         return Err(CommandError::new(Exit::Usage, why));
     };
     let after = arguments.from.map(|from| match from {
@@ -131,8 +132,9 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Prints the changes after `base`, and returns their size in bytes. A replay may compact its older changes to save
-    /// memory. In that case another replay prints those changes: it stops before the oldest change already printed.
+    /// Prints the changes after `base`, and returns their size in bytes. To save memory, a replay may compact away its
+    /// older changes. In that case the replay is repeated, and stops before the oldest change already printed, so that
+    /// the older changes can be printed too.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
         let (after, mut bytes, mut needs_older) = (self.after, 0, true);
         while needs_older && self.query.limit > 0 {
@@ -142,8 +144,8 @@ impl Search<'_> {
             needs_older = oldest > base.revision;
             let first = match needs_older {
                 true => oldest,
-                // A base also records the last write of each key. Writes before the first base are in no segment, so
-                // the query starts at revision 0 to get them from that base.
+                // A base also records the last write of each key. No segment holds the writes before the first base,
+                // so the query starts at revision 0 to get those writes from the first base.
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };

@@ -61,14 +61,14 @@ pub enum KvCommand {
         /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
         #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
         ttl: Option<Span>,
-        /// Create a new key: KEY and a number that grows with every write. Print its name
+        /// Create a new key by appending an increasing number to KEY, and print the new key
         #[arg(long)]
         sequential: bool,
     },
     /// Delete a key, or all keys with a prefix
     ///
     /// With --prefix, the number of deleted keys is printed. This is not atomic: up to 1000 keys are deleted at a time,
-    /// and a key written meanwhile may remain. An empty prefix is refused. The command that takes the deletion back is
+    /// and a key written meanwhile may remain. An empty prefix is refused. A command that undoes the deletion is
     /// printed on standard error.
     #[command(before_help = "Examples:\n  ios delete greeting\n  ios delete --prefix sessions/")]
     #[command(visible_aliases = ["del", "rm"])]
@@ -82,7 +82,7 @@ pub enum KvCommand {
     /// Count all keys, or those with a prefix
     #[command(before_help = "Examples:\n  ios count\n  ios count --prefix sessions/")]
     Count {
-        /// Count only keys with this prefix. Many keys take several requests, all answered from the same state
+        /// Count only keys with this prefix. A large count needs several requests, which all read the same revision
         #[arg(value_name = "PREFIX")]
         prefix_argument: Option<OsString>,
         #[command(flatten)]
@@ -103,9 +103,9 @@ pub enum KvCommand {
     Watch(Watch),
     /// Show who changed a key, and when, newest first
     ///
-    /// The author is the user. Without users it is the address and the name that the client gave itself, which nothing
-    /// verifies. The table shortens long values; `-o wide` and `-o json` show everything. Exits with 3 if there is no
-    /// change.
+    /// The author is the user who made the change. In a cluster without users, the author is the client's address and
+    /// its self-reported name, which is not verified. The table shortens long values; `-o wide` and `-o json` show
+    /// everything. Exits with 3 if no change is found.
     #[command(before_help = "Examples:\n  ios history greeting\n  ios history --prefix conf/ --from 1h")]
     History(History),
     /// Show how keys differ between two moments
@@ -154,7 +154,8 @@ pub enum KvCommand {
     /// Print all keys with their values and leases, as they are at one revision, for `ios import`
     ///
     /// With --etcd, all keys and leases are copied to an etcd instead, to roll back a migration. Stop all writers
-    /// first. The last line shows the option of `etcdutl snapshot restore` that raises the revision of etcd.
+    /// first. The last line of the output shows the options to pass to `etcdutl snapshot restore`, so that etcd's
+    /// revision rises above that of Ios.
     #[command(
         before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz\n  \
                        ios export --etcd http://10.0.0.7:2379 --replace"
@@ -181,8 +182,9 @@ pub enum KvCommand {
     /// see a partial import, which remains after a failure. Importing the file again completes it. The keys of a
     /// lease get a new lease with the same time to live.
     ///
-    /// With --etcd, all keys and leases are copied, and then their changes as they come. After Ctrl-C, the import
-    /// compares both stores, and its last line says that clients can switch. Otherwise, the exit code is not 0.
+    /// With --etcd, all keys and leases are copied, and later changes are copied as they happen. After Ctrl-C, the
+    /// import compares both stores. If they match, the last line says that clients can switch to Ios. If not, the exit
+    /// code is not 0.
     #[command(before_help = "Examples:\n  ios export > backup.jsonl; ios import backup.jsonl\n  \
                              zcat sessions.jsonl.gz | ios import - --replace\n  \
                              ios import --etcd http://10.0.0.7:2379")]
@@ -192,15 +194,16 @@ pub enum KvCommand {
         file: Option<PathBuf>,
         #[command(flatten)]
         etcd: Etcd,
-        /// Delete the keys that are not in the file or in etcd. With a file, only those with the prefix of the export
+        /// Delete the keys that the file or etcd does not have. If the file is an export of one prefix, only keys with
+        /// that prefix are deleted
         #[arg(long)]
         replace: bool,
     },
     /// Take back the changes of a revision
     ///
-    /// Shows what it would write, and asks. Keys that have changed since, and keys that have or had a lease, are listed
-    /// and left alone; the exit code is then 3. More than 1000 keys or 200 KiB take several requests. After a failure,
-    /// the same command writes the rest.
+    /// Shows the planned writes, and asks for confirmation. Keys that have changed since, and keys that have or had a
+    /// lease, are listed and left alone; the exit code is then 3. An undo of more than 1000 keys or 200 KiB needs
+    /// several requests. After a failure, run the same command again to write the rest.
     #[command(before_help = "Examples:\n  ios undo 17\n  ios undo 17..20 --prefix conf/ --yes")]
     Undo(Undo),
     /// Give the keys with a prefix the state that they had earlier
@@ -448,8 +451,8 @@ pub struct Watch {
     /// Watch only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
-    /// Begin with the changes of this revision, or after this age (10m) or time. By default, and with 0, the watch
-    /// begins with the next change
+    /// Begin with the changes of this revision, or with the first change after this time, which may be an age (10m). By
+    /// default, and with 0, the watch begins with the next change
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
     pub from: Option<Moment>,
     /// Run this shell command at the start and after changes, in place of printing them. Runs never overlap:
@@ -496,7 +499,7 @@ pub struct Diff {
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct FromArchive {
-    /// Read the past from this target of `ios backup`, not from the cluster
+    /// Read from the archive that `ios backup` wrote to TARGET, not from the cluster
     #[arg(long, value_name = "TARGET")]
     pub archive: Option<PathBuf>,
     #[command(flatten)]

@@ -50,16 +50,16 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
         return print_number(global, "deleted", prefix, 0, result?).map(|()| Exit::Ok);
     };
     let revision = result.map_err(|error| {
-        // `NotDone` would be wrong: some of the keys are already deleted.
+        // `Exit::NotDone` would be wrong: some of the keys are already deleted.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         CommandError::new(
             exit,
-            format!("{deleted} keys were deleted, then this failed: {error}\nto take those back: {command}"),
+            format!("{deleted} keys were deleted, then a request failed: {error}\nto restore those keys: {command}"),
         )
     })?;
     print_number(global, "deleted", prefix, deleted, revision)?;
     // A large deletion can exceed the size limit of the history. The first revisions of the deletion are then compacted
-    // and cannot be undone. A read at the first of these revisions detects that case.
+    // and cannot be undone. A read at the deletion's first revision detects that case.
     let probe = Range { at: revisions[0], part: Part::Keys, ..Range::new(Keys::One(prefix)) };
     if revisions.len() > 1
         && let Ok(answer) = connection.ask(Access::Read, encode_list(&[Operation::Range(probe)]).into())

@@ -24,8 +24,8 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Re
     let mut range_end = Vec::new();
     let keys = Keys::with_prefix(arguments.prefix.required(arguments.prefix_argument.as_ref())?, b"", &mut range_end);
     let (first, last) = (Revision(from.0.saturating_add(1)), to.unwrap_or(Revision(u64::MAX)));
-    // For each key, all its changes merged into one encoded event: the last change, with `previous` taken from the
-    // first change.
+    // Maps each key to one encoded event that sums up all changes of the key. This event is the last change, with
+    // `previous` taken from the first change.
     let mut merged: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     let end = read_pages(connection, ChangeQuery { first, last, ..ChangeQuery::new(keys) }, |changes| {
         for mut change in changes.iter().copied() {
@@ -68,7 +68,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Re
 }
 
 fn decode(encoded: &[u8]) -> StampedEvent<'_> {
-    StampedEvent::decode(&mut Cursor::new(encoded)).expect("this command has encoded it")
+    StampedEvent::decode(&mut Cursor::new(encoded)).expect("this command has encoded the event itself")
 }
 
 /// Formats the old lines with `-` and the new lines with `+`. Leading and trailing lines that both values share are

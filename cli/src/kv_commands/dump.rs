@@ -37,8 +37,8 @@ const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
 /// is safe, because a member accepts requests of this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The lowest `max_request_bytes` that a member can have.
-const VALUE_LIMIT_MIN: usize = 1 << 10;
+/// The lowest `max_request_bytes` that a member can have. So every member accepts a key or a value of this length.
+const ALWAYS_ACCEPTED_BYTES: usize = 1 << 10;
 /// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (10 MiB) needs
 /// up to 60 MiB.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -57,6 +57,7 @@ pub fn export(
     export_of(cluster, connection, prefix, at)
 }
 
+/// Like `export`, for a caller that already knows the cluster's id.
 pub fn export_of(
     cluster: ClusterId,
     connection: &mut Connection,
@@ -150,7 +151,7 @@ struct ExportHeader {
     prefix: Vec<u8>,
 }
 
-/// The line that holds one key.
+/// A line of an export that holds one key.
 struct ExportEntry {
     key: Vec<u8>,
     value: Vec<u8>,
@@ -198,7 +199,8 @@ impl<'f> Reader<'f> {
         let text = reader.require_line()?;
         let fields = reader.fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
-            return Err(reader.error_at_line(&format!("the first line of an export has \"format\":\"{FORMAT}\"")));
+            let why = format!("the first line of an export must have \"format\":\"{FORMAT}\"");
+            return Err(reader.error_at_line(&why));
         }
         let prefix =
             decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
@@ -222,7 +224,7 @@ impl<'f> Reader<'f> {
             return if is_at_end {
                 Ok(None)
             } else {
-                Err(self.error_at_line("the line before this one is the last of an export"))
+                Err(self.error_at_line("the file continues after the end of the export"))
             };
         }
         let entry = self.entry(fields).map_err(|why| self.error_at_line(&why))?;
@@ -242,11 +244,11 @@ impl<'f> Reader<'f> {
             ));
         }
         if !key.starts_with(&self.header.prefix) {
-            return Err("the key does not begin with the prefix of the first line".to_owned());
+            return Err("the key does not begin with the prefix that the first line specifies".to_owned());
         }
         if self.last_key.as_ref().is_some_and(|last_key| *last_key >= key) {
             return Err(
-                "the key does not come after that of the line before; an export has its keys in order".to_owned()
+                "the key does not sort after the previous line's key; an export has its keys in order".to_owned()
             );
         }
         let lease = match (fields.lease, fields.ttl_ns) {
@@ -254,7 +256,7 @@ impl<'f> Reader<'f> {
             (Some(lease), Some(ttl)) => {
                 Some((lease.parse().map_err(|_| "the lease is not hexadecimal".to_owned())?, Span(ttl)))
             }
-            _ => return Err("a lease needs both lease and ttl_ns".to_owned()),
+            _ => return Err("the fields lease and ttl_ns must be given together".to_owned()),
         };
         Ok(ExportEntry { key, value, lease })
     }
@@ -335,7 +337,7 @@ pub fn import(
     while let Some(ExportEntry { key, value, .. }) = reader.next().map_err(nothing_written)? {
         longest = longest.max(key.len()).max(value.len());
     }
-    if longest > VALUE_LIMIT_MIN {
+    if longest > ALWAYS_ACCEPTED_BYTES {
         // Probe the member's `max_request_bytes` before writing anything. The limit applies to keys as well as values,
         // so it is enough to read a key that is as long as the longest key or value in the file.
         connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
@@ -349,7 +351,7 @@ pub fn import(
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let advice = "nothing is lost if you import the file again";
-        CommandError::new(exit, format!("{written} of {total} keys were written, then this failed: {error}; {advice}"))
+        CommandError::new(exit, format!("{written} of {total} keys were written before an error: {error}; {advice}"))
     })?;
     let Import { written, deleted, revision, .. } = import;
     super::show_final_revision(global, revision);
@@ -475,7 +477,7 @@ impl Import<'_> {
     }
 }
 
-/// Reads the entries for one request. Also returns whether they are the last ones.
+/// Reads the entries for one request. Also returns whether the end of the export was reached.
 fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {

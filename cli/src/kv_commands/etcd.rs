@@ -1,15 +1,15 @@
 //! `ios import --etcd`: copies a running etcd to Ios, and follows its changes until the clients can switch.
 //!
-//! The import writes to Ios in two ways, and either one alone would give the right result:
+//! The import writes to Ios in two ways. Either way alone would give the right result:
 //! - *Copying* compares Ios key by key with one revision of etcd, and writes the differences. If Ios is empty, every
 //!   key is written. A final copy confirms that nothing differs.
 //! - *Following* writes the changes of a watch as they arrive, which leaves little work for the final copy.
 //!
 //! If the watch misses changes because of a compaction or a broken connection, the import copies again to find them.
 //!
-//! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. A client may still
-//! hold an etcd revision when it switches to Ios. If it uses that revision, it gets an error and reads again, so it
-//! never mistakes a changed key for an unchanged one.
+//! A client may still hold an etcd revision when it switches to Ios. So the import raises the revision of Ios far above
+//! that of etcd, and compacts all lower revisions. A client that uses its old revision then gets an error and reads
+//! again, and never mistakes a changed key for an unchanged one.
 
 mod export;
 mod client;
@@ -64,15 +64,15 @@ const TOO_LARGE_TEXT: &str = "bytes are over the limit of";
 const REFRESH_BATCH_LEASES: usize = 10_000;
 /// The longest interval between two reads of etcd's list of leases.
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
-/// How long etcd must go without writes before the import finishes.
+/// How long etcd must receive no writes before the import finishes.
 const QUIET_PERIOD: Span = Span::secs(1);
-/// The maximum number of comparisons of the two stores before the import gives up. The limit applies separately to the
-/// initial copy and to the cutover.
+/// The maximum number of comparisons of the two stores before the import gives up. Each copy is one comparison. The
+/// limit applies separately to the initial copy and to the cutover, which begins when the user presses Ctrl-C.
 const COMPARISONS_MAX: usize = 5;
 /// Pause before another attempt to connect.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// The value and the lease of a key after a change, or `None` if it is deleted.
+/// The value and the lease of a key after a change, or `None` if the key is deleted.
 type KeyState = Option<(Bytes, LeaseId)>;
 type Changes = BTreeMap<Bytes, KeyState>;
 
@@ -98,7 +98,7 @@ impl From<CallError> for CopyError {
 impl CopyError {
     fn into_command_error(self) -> CommandError {
         match self {
-            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd compacts revisions before they are copied"),
+            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd compacts revisions faster than they are copied"),
             CopyError::Unreachable(error) | CopyError::Fatal(error) => error,
         }
     }
@@ -203,14 +203,15 @@ fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(
 }
 
 impl Import<'_> {
-    /// Raises the revision of Ios. Fails if Ios has keys and `replace` is not set.
+    /// Raises the revision of Ios, and compacts all lower revisions. Fails if Ios has keys and `replace` is not set.
     fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
         let count_all = request(&[Operation::count(Keys::ALL)]);
         let found = self.ask(Access::Read, count_all)?;
         let keys = found_in(&found.reply).map_err(CopyError::Fatal)?.count;
         if keys > 0 && !replace {
             let why = format!(
-                "nothing was written: Ios has {keys} keys; to delete those that etcd does not have, add --replace"
+                "nothing was written: Ios has {keys} keys; to import anyway and delete the keys that etcd \
+                 does not have, add --replace"
             );
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
         }
@@ -319,8 +320,8 @@ impl Import<'_> {
         self.write(&changes, request_bytes)
     }
 
-    /// Writes changes with as few requests as possible. A request exceeds `request_bytes` only if it holds a single
-    /// key.
+    /// Writes changes with as few requests as possible, each of at most `request_bytes`. A single change that is larger
+    /// gets a request of its own.
     fn write(&mut self, changes: &Changes, request_bytes: usize) -> Result<(), CopyError> {
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
         self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
@@ -363,8 +364,8 @@ impl Import<'_> {
 
     // ---- Leases.
 
-    /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has ended in etcd has no keys
-    /// any more, and is left to expire in Ios.
+    /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has ended in etcd no longer
+    /// has keys, so the import just lets it expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());
@@ -489,8 +490,8 @@ fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     }
     let text = short_name(key);
     let why = format!(
-        "{text:?} cannot be copied: it has {} bytes and a value of {value_bytes}, but a key may have {} and a \
-         value {}",
+        "{text:?} cannot be copied: the key has {} bytes and its value has {value_bytes} bytes, but the limits are \
+         {} bytes for a key and {} bytes for a value",
         key.len(),
         limits.key_bytes_max,
         limits.value_bytes_max

@@ -40,7 +40,7 @@ pub struct Runner {
     next_run_at: Option<Time>,
     backoff: Span,
     running: Option<GuardedCommand>,
-    /// The stop signal that was received. Once the current run has ended, that signal terminates this program.
+    /// The stop signal that was received, if any. Once the current run has ended, that signal terminates `ios`.
     stop_signal: Option<i32>,
 }
 
@@ -50,7 +50,7 @@ impl Runner {
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
         let ((sender, events), waker) = (channel(), connection.client.waker());
-        // Errors are ignored: sending and waking fail only while this program is exiting.
+        // Errors are ignored: sending and waking fail only while `ios` is exiting.
         let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));
         let forward = notify.clone();
         signals::handle(&signals::FORWARDED, move |signal| forward(RunnerEvent::Signal(signal)))?;
@@ -129,7 +129,7 @@ impl Runner {
 
     fn schedule_retry(&mut self, why: &str) {
         match self.next_run_at {
-            Some(_) => notice(format_args!("{why}; it runs again for a later change")),
+            Some(_) => notice(format_args!("{why}; it runs again now, because a newer change has arrived")),
             None => notice(format_args!("{why}; it runs again in {}", self.backoff)),
         }
         self.next_run_at.get_or_insert(self.clock.now() + self.backoff);

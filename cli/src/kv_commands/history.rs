@@ -30,7 +30,7 @@ pub(super) struct End {
     is_limited: bool,
 }
 
-/// Reads up to `query.limit` changes, page by page. Changes that are made meanwhile are left out.
+/// Reads up to `query.limit` changes, page by page. Changes made after the first page was read are left out.
 pub(super) fn read_pages(
     connection: &mut Connection,
     mut query: ChangeQuery<'_>,
@@ -111,12 +111,12 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &History) ->
     if is_empty {
         let is_folder = matches!(query.keys, Keys::One([.., b'/']));
         notice(if is_folder {
-            "no change found; for the keys below this one, add --prefix"
+            "no change found; to include all keys that start with this key, add --prefix"
         } else {
             "no change found"
         });
     } else if !end.has_times {
-        notice("this cluster records no times and authors yet; to begin: ios cluster upgrade");
+        notice("this cluster records no times and authors yet; to start recording them, run: ios cluster upgrade");
     }
     if end.is_limited {
         notice("older changes may follow; raise --limit to see them");
@@ -152,7 +152,7 @@ fn row(
     vec![event.revision.to_string(), time_text(time), author, change.to_owned(), key, value]
 }
 
-/// The object that `ios watch` prints, with time and author.
+/// The JSON object that `ios watch` prints for a change, plus the time and the author of the change.
 pub(super) fn to_json(
     &StampedEvent { event, stamp: Stamp { time, author }, is_compacted, .. }: &StampedEvent<'_>,
 ) -> Value {

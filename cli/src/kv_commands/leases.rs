@@ -13,8 +13,8 @@ use iosdb_net::clock::{Clock, until};
 use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
 use serde_json::Value;
 
-/// The retry delay after a failed refresh. It is short, because most failures are timeouts. After a timeout, little of
-/// the lease's time may remain.
+/// The retry delay after a failed refresh. It is short, because most failures are timeouts, and after a timeout the
+/// lease may be about to expire.
 const RETRY_DELAY: Span = Span::millis(100);
 
 pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
@@ -35,7 +35,7 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
     Ok(Exit::Ok)
 }
 
-/// Grants a lease in preparation for a write.
+/// Grants the lease that a following write will use. A failure is reported as "the write was not done".
 pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandError> {
     let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl })
         .map_err(CommandError::into_preparation_error)?;
@@ -139,7 +139,7 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
     }
 }
 
-/// When to refresh a lease again. `refreshed_ttl` is `None` if the refresh sent at `sent_at` has failed.
+/// When to refresh a lease again. The last refresh was sent at `sent_at`; `refreshed_ttl` is `None` if it failed.
 /// The TTL is counted from `sent_at`, the earliest time at which the cluster can have refreshed the lease.
 fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
     refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))

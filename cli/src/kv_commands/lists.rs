@@ -2,7 +2,9 @@
 //!
 //! A reply has a bounded size, so these commands paginate, and read all pages at the same revision.
 
-use super::{PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair};
+use super::{
+    PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair_row,
+};
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
@@ -123,8 +125,9 @@ pub(super) fn delete_keys(
 /// The number of keys that one request has deleted, and whether more keys remain to be deleted.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // The results are lost only if they were too large for the reply cache. The reply to a delete is that large
-        // only if it holds the key at which to continue, so the request must have reached its limit.
+        // The reply to a retry lacks its results only if they were too large for the reply cache. The reply to a delete
+        // is that large only if it holds the key at which to continue. So the request must have deleted the maximum
+        // number of keys.
         return Ok((DELETE_BATCH_KEYS.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))
@@ -195,7 +198,7 @@ impl Listing {
             }
             Format::Table | Format::Wide => {
                 let heading = (!has_started).then(|| PAIR_HEADING.map(str::to_owned).to_vec());
-                let rows = pairs.map(|found| pair(cell(found.key), cell(found.value), found.metadata));
+                let rows = pairs.map(|found| pair_row(cell(found.key), cell(found.value), found.metadata));
                 let mut rows: Vec<Vec<String>> = heading.into_iter().chain(rows).collect();
                 if self.keys_only {
                     rows.iter_mut().for_each(|row| _ = row.remove(1));

@@ -29,8 +29,8 @@ fn answer_to(request: &[u8]) -> Answer {
 
 /// Checks the output of a command.
 fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
-    let answer = answer_to(&request(command, &value(command).unwrap()).unwrap());
-    let printed = print(command, &answer, form).unwrap();
+    let answer = answer_to(&request(command, &value_to_put(command).unwrap()).unwrap());
+    let printed = format_answer(command, &answer, form).unwrap();
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
     expected.assert_eq(&format!("{}{notice}exit {}\n", String::from_utf8_lossy(&printed.text), printed.exit as u8));
 }
@@ -323,7 +323,7 @@ fn tables_have_a_heading() {
 }
 
 #[test]
-fn delete_continues_and_counts_after_lost_results() {
+fn brief_reply_to_a_delete_keeps_the_count_and_whether_keys_remain() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
@@ -337,10 +337,10 @@ fn delete_continues_and_counts_after_lost_results() {
     }
     let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETE_BATCH_KEYS, previous: false };
     let (reply, brief) = execute(delete);
-    assert!(reply.len() > BRIEF_REPLY_MAX, "the cluster may keep only the brief form");
+    assert!(reply.len() > BRIEF_REPLY_MAX, "this reply is so long that a retry may get only its brief form");
     assert_eq!(lists::deleted_in(&reply), Ok((1000, true)));
     assert_eq!(lists::deleted_in(&brief), Ok((1000, true)));
     let (reply, _) = execute(delete);
-    assert!(reply.len() <= BRIEF_REPLY_MAX, "the cluster keeps the last reply in full");
+    assert!(reply.len() <= BRIEF_REPLY_MAX, "the last reply is so short that a retry gets it in full");
     assert_eq!(lists::deleted_in(&reply), Ok((1, false)));
 }

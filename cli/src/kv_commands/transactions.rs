@@ -1,4 +1,4 @@
-//! `ios txn`: runs a line in the syntax of the interactive client as one atomic request.
+//! `ios txn`: runs one line of commands as one atomic request. The line has the syntax of the interactive client.
 
 use super::{has_changed, insert_bytes, insert_metadata, outcomes_of, show_final_revision, show_revision};
 use crate::{
@@ -20,7 +20,7 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
     let answer = connection.ask(access, request.clone())?;
     let outcomes = outcomes_of(&answer.reply)?;
     match outcomes[..] {
-        // The reply to a revocation does not say whether the lease had keys.
+        // The reply to a lease revocation does not say whether keys were deleted, so the revision is always shown.
         [OperationReply::Done] => show_final_revision(global, answer.revision),
         _ => show_revision(global, answer.revision, outcomes.iter().any(has_changed)),
     }

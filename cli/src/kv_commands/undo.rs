@@ -33,7 +33,7 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// A request is given up after this many timeouts in a row.
+/// The command gives up on a request after this many timeouts in a row.
 const ATTEMPTS_MAX: u32 = 6;
 
 pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
@@ -42,7 +42,7 @@ pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> R
     let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
     let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
     let scope = Scope { first: *first, last: *last, deletions_only: *deleted, with_leases: options.with_leases };
-    let plan = read_history(connection, Planner::new(keys, scope)).map_err(|mut error| {
+    let plan = plan_from_history(connection, Planner::new(keys, scope)).map_err(|mut error| {
         if keys == Keys::ALL && is_denial(&error.message) {
             error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
         }
@@ -63,7 +63,8 @@ pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) 
     revert_from(connection, global, arguments, None, at)
 }
 
-/// Reverts to revision `at` of `source`. If `source` is `None`, `at` is a revision of the cluster itself.
+/// Reverts to revision `at` of `source`, a state restored from an archive. There, `Revision(0)` means the latest
+/// revision. If `source` is `None`, `at` is a revision of the cluster itself.
 fn revert_from(
     connection: &mut Connection,
     global: &Global,
@@ -77,8 +78,8 @@ fn revert_from(
     }
     let keys = Keys::with_prefix(prefix, b"", &mut end);
     let plan = match source {
-        Some(source) => read_source(connection, source, Merge::new(keys, at, options.with_leases))?,
-        None => read_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
+        Some(source) => plan_from_source(connection, source, Merge::new(keys, at, options.with_leases))?,
+        None => plan_from_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
     };
     if let Moment::Time(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
@@ -88,7 +89,8 @@ fn revert_from(
     confirm_and_apply(connection, global, options, plan)
 }
 
-fn read_history(connection: &mut Connection, mut planner: Planner) -> Result<Spool, CommandError> {
+/// Builds a plan from the cluster's own history.
+fn plan_from_history(connection: &mut Connection, mut planner: Planner) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some(request) = planner.request() {
         let answer = read(connection, &request, &plan)?;
@@ -106,7 +108,12 @@ fn read_history(connection: &mut Connection, mut planner: Planner) -> Result<Spo
     Ok(plan)
 }
 
-fn read_source(cluster: &mut Connection, source: &mut Connection, mut merge: Merge) -> Result<Spool, CommandError> {
+/// Builds a plan by comparing the keys of the cluster with those of `source`.
+fn plan_from_source(
+    cluster: &mut Connection,
+    source: &mut Connection,
+    mut merge: Merge,
+) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some((side, request)) = merge.request() {
         let answer = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
@@ -127,6 +134,7 @@ fn read(connection: &mut Connection, request: &Bytes, plan: &Spool) -> Result<An
     }
 }
 
+/// Counts a failed attempt, and announces a retry. After [`ATTEMPTS_MAX`] failures, returns `error` instead.
 fn count_failure(failures: &mut u32, error: CommandError) -> Result<(), CommandError> {
     *failures += 1;
     if *failures == ATTEMPTS_MAX {

@@ -72,7 +72,7 @@ fn run_command(
             // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
             // read, the oldest retained revision is used instead.
             Err(Refusal::Compacted { oldest }) => {
-                notice("changes were missed, because they are compacted; the command runs as at the start");
+                notice("changes were missed, because they are compacted; the command runs with IOS_EVENT=start");
                 let revision = latest_revision(connection, keys).unwrap_or(oldest);
                 runner.trigger("start", key, revision);
                 start_watch(connection, Watch::new(keys), revision.next());
@@ -104,8 +104,9 @@ fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Res
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
-            // Another cluster may have taken over the addresses, as after a restore. A read tests whether the original
-            // cluster still answers at another address. Without this test, the watch could wait forever.
+            // Another cluster may have taken over the members' addresses, for example after a restore. A read tests
+            // whether the original cluster still answers at another address. Without this test, the watch could wait
+            // forever.
             if connection.client.seems_replaced()
                 && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) =
                     latest_revision(connection, Keys::ALL)

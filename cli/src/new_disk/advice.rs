@@ -56,7 +56,8 @@ fn is_beyond_repair(error: &OpenError) -> bool {
     }
 }
 
-/// Whether `name` is the path of a file that members write. The file was found in a directory without an identity file.
+/// Whether `name` is the path of a member's log file or snapshot. The caller has found that file in a directory without
+/// an identity file.
 fn is_member_file(name: &str) -> bool {
     name.starts_with("log/") || name.starts_with("snap/")
 }
@@ -92,10 +93,11 @@ fn replacement_advice(leftovers: Leftovers, file: &ClusterFile, command: &ServeC
     ))
 }
 
-/// A service cannot be given `--join`, so it depends on automatic replacement.
+/// The clause to add to the advice if the member runs as a systemd service. A restart of the service cannot pass
+/// `--join`, so the member depends on automatic replacement.
 fn service_condition(replace: Replace) -> &'static str {
     match replace {
-        Replace::Auto => " (it becomes a voter after `replace_after`, or at once by `ios member replace`)",
+        Replace::Auto => " (it becomes a voter after `replace_after`, or at once if you run `ios member replace`)",
         Replace::Manual => ", after you have set `replace = \"auto\"` in [node]",
     }
 }

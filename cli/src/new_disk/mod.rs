@@ -3,8 +3,8 @@
 //! disk has been unreachable for `replace_after`.
 //!
 //! The directory is marked as joining before the member joins, and stays marked until the disk is a voter. So the
-//! replacement continues after a restart. An old disk that was replaced is a learner, just like a joining disk. But the
-//! old disk has no mark, so it never tries to become a voter again.
+//! replacement continues after a restart. Both a joining disk and an old disk that was replaced are learners (they have
+//! no vote). Only the joining disk has the mark, so the old disk never tries to become a voter again.
 //!
 //! A replacement is safe even if the old disk is still running: the leader changes the voters through the log, as for
 //! `ios member replace`. The wait for `replace_after` only gives the old disk time to come back.
@@ -39,10 +39,10 @@ use std::{
 
 /// The interval at which the members are polled.
 const POLL_INTERVAL: Span = Span::millis(500);
-/// The hint that a new disk logs while it has no link. If the other members do not admit a disk, they just close its
-/// link, and log the reason themselves. So the new disk can only guess the reason.
-const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add its id and host to \
-    the file that `admitted` in [tls] names, at every member";
+/// A hint for the log of a new disk that has no link to any member. Members that do not admit a disk close its link and
+/// write the reason only to their own logs. So the new disk can only guess the reason.
+const NOT_ADMITTED: &str = "this disk waits for a link to a member. If this host is new, then on every other member, \
+    add this member's id and host to the file named by `admitted` in [tls]";
 
 /// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
 /// if the members require them. The check applies even if the data directory is not empty now.
@@ -74,8 +74,8 @@ pub fn check_options(
 }
 
 /// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
-/// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`. `explain` builds
-/// the error if a port cannot be opened during the wait.
+/// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`. The member
+/// answers health probes during the wait. If it cannot open its ports for them, `explain` builds the error.
 pub fn await_cluster(
     global: &Global,
     config: &ServerConfig,
@@ -92,7 +92,7 @@ pub fn await_cluster(
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
                 wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
-                // After the old disk has disconnected, the other members refuse a new one for one heartbeat interval.
+                // After the old disk has disconnected, the other members refuse a new disk for a heartbeat interval.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
             } else if let Some(why) = members.iter().find_map(PolledMember::access_error) {
@@ -134,7 +134,8 @@ enum VoteCondition {
 }
 
 impl NewDisk {
-    /// Returns `None` if the disk has been a voter since the cluster's bootstrap, or has already become one.
+    /// Returns `None` unless the directory is marked as joining. It has no mark if the disk has been a voter since the
+    /// cluster's bootstrap, or has become a voter later.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let condition = match file.replace {
             _ if serve.replace => VoteCondition::CaughtUp,
@@ -193,7 +194,7 @@ impl NewDisk {
                 }
             };
             if let Err(why) = result {
-                wait_log.log(format!("this disk waits for its vote: {why}"));
+                wait_log.log(format!("this disk waits to become a voter: {why}"));
             }
         }
         if let Err(error) = Directory::end_joining(&self.data) {

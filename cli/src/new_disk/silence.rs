@@ -1,8 +1,9 @@
-//! Measures how long the old disk of a member has been silent.
+//! Measures how long the old disk of a member has been silent, that is, connected to no other member. Here "old disk"
+//! and "new disk" stand for the processes that run on those disks. Both use the same member id.
 //!
-//! No member knows this duration: a member forgets its connections when it restarts, and might itself have been
-//! partitioned. So the new disk polls the other members, and counts only the silence that it has observed without a
-//! gap. The true silence can be longer.
+//! No member knows this duration: a member forgets its connections when it restarts, and might itself have been cut off
+//! by a partition. So the new disk polls the other members, and counts only the period during which its polls have
+//! shown silence without interruption. The true silence can be longer.
 
 use iosdb_core::{
     NodeId, NodeSet, QuorumSystem, Span, Time,

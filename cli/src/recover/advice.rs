@@ -31,7 +31,8 @@ pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding>
     is_quorum_lost.then(|| recovery_finding(lost_members, members))
 }
 
-/// A finding with the commands that make a new cluster from the disks of the members that still answer.
+/// A finding with the commands that make a new cluster from the disks of the members that still answer. The commands
+/// first *seal* each disk, which prevents its member from ever voting again.
 fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding {
     let survivors = members.iter().filter(|member| member.answer.is_ok());
     let survivors: Vec<&StartInfo> = survivors.filter_map(|member| member.start.as_ref()).collect();
@@ -54,7 +55,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
         member: None,
         is_current: true,
         description: format!(
-            "nothing is committed: the data of {} is gone, and the rest are not a quorum",
+            "nothing is committed: the data of {} is gone, and the remaining members are not a quorum",
             member_names(lost_members)
         ),
         next_step: format!(

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub enum Recover {
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///
-    /// The data directory keeps its content, but no member starts with it any more. This cannot be undone.
+    /// The data directory keeps its content, but `ios serve` refuses to use it. This cannot be undone.
     #[command(before_help = "Example:\n  ios recover seal /var/lib/ios --config ios.toml")]
     Seal {
         /// Data directory of the member
@@ -22,7 +22,7 @@ pub enum Recover {
         #[arg(required = true)]
         data: Vec<PathBuf>,
     },
-    /// Write the state of the cluster to a file, with which `ios restore` bootstraps a new cluster
+    /// Write the state of the cluster to a file, from which `ios restore` can bootstrap a new cluster
     ///
     /// If acknowledged writes may be missing, the command says so, writes nothing, and prints how to continue.
     #[command(before_help = "Examples:\n  ios recover build /var/lib/ios --to recovered.ios --config ios.toml\n  \
@@ -33,7 +33,7 @@ pub enum Recover {
 
 #[derive(Args, Clone, Debug)]
 pub struct Build {
-    /// Sealed data directories of all surviving members. Each may hold writes that the others lack
+    /// Data directories of all surviving members, after `ios recover seal`. Each may hold writes that the others lack
     #[arg(required = true)]
     pub data: Vec<PathBuf>,
     /// The file to write. It has the format of a backup

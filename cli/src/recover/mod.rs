@@ -1,10 +1,12 @@
 //! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
 //!
 //! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
-//! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
-//! directory. So `ios restore` remains the only way to create a cluster from existing data, and the new cluster can
-//! have any size. [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the
-//! log is known for certain.
+//! for every member of the new cluster. Each command prints the next one. To *seal* a disk is to mark it so that its
+//! member never votes again.
+//!
+//! `build` writes a backup instead of a data directory. So `ios restore` remains the only way to create a cluster from
+//! existing data, and the new cluster can have any size. [`iosdb_core::recover`] determines whether any acknowledged
+//! write is lost, and up to which index the log is known for certain.
 
 pub mod advice;
 pub mod arguments;
@@ -87,8 +89,8 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
         return Ok(());
     }
     let message = format!(
-        "nothing was done: the cluster of {} has the members {}, which may still run. Give --config a file with a \
-         [[member]] for each of them",
+        "nothing was done: the cluster of {} has the members {}, which may still run but are not in the \
+         configuration file. With --config, give a file that has a [[member]] for each of them",
         identity.node,
         member_names(unlisted)
     );
@@ -177,7 +179,8 @@ impl Disks {
 
     fn verdict(&self) -> String {
         if self.is_complete {
-            return "nothing acknowledged is missing: each quorum that can have stored a write has one of these disks"
+            return "nothing acknowledged is missing: each quorum that may have stored a write includes one of these \
+                    disks"
                 .to_owned();
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
@@ -188,7 +191,7 @@ impl Disks {
         let lost_writes =
             self.last_written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
         format!(
-            "acknowledged writes may be missing, because {why}. If you can still read a disk, add it\neverything up to \
+            "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
              index {certain_index} is certain{lost_writes}"
         )
     }
@@ -255,13 +258,13 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// The error for possible data loss. `build` goes on only with `--accept-loss`, and with each missing member in
-/// `--dead`.
+/// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every
+/// member whose disk is missing.
 fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
-        "nothing was written. If the missing disks are lost for good, go on without them. Should one of these members \
-         come back, there are two clusters:\n  {} --accept-loss{dead}",
+        "nothing was written. If the missing disks are lost for good, go on without them by running the command \
+         below. Their members must never come back, or there will be two clusters:\n  {} --accept-loss{dead}",
         build_command(global, data, to)
     );
     CommandError::new(Exit::NotDone, message)

@@ -20,7 +20,7 @@ const KEYS_MAX: u32 = 100;
 /// the rest of that folder. A folder is a key prefix that ends with a slash.
 const REQUESTS_MAX: usize = 20;
 
-/// Completes words, and suggests earlier lines.
+/// Completes words, and suggests lines from the command history.
 pub struct LineHelper {
     /// The first words of the store's commands.
     verbs: Vec<&'static str>,
@@ -92,8 +92,9 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
     positionals.next().is_some_and(is_key)
 }
 
-/// The keys that begin with `partial`. Each is cut off after the first slash that follows `partial`, and quoted as the
-/// user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not answer.
+/// The keys that begin with `partial`. Each key is cut off after the first slash that follows `partial`, and is quoted
+/// as the user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not
+/// answer.
 fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
@@ -102,7 +103,8 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
             candidates.extend(as_typed(name, slash.is_none()));
-            // `0` follows `/` in ASCII, so the next page starts after the whole folder.
+            // `0` follows `/` in ASCII, so replacing the slash with `0` makes the next page start after the whole
+            // folder.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
         }
         if !more {

@@ -35,7 +35,7 @@ pub enum ParsedLine {
     Invalid(String),
 }
 
-/// A valid command line of `ios`.
+/// A valid command line of `ios`, which can be run as a child process.
 pub struct Program {
     words: Vec<OsString>,
     command: Command,
@@ -46,9 +46,9 @@ pub struct Program {
 pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
-    // A line with an option that the store's parser does not know goes to the command-line parser. Otherwise the
-    // `--all` in `delete --all` would count as a key. `update` is exempt: it treats all words as data, as it did in the
-    // Go prototype.
+    // If a line has an option that is unknown to the store's parser, the command-line parser gets the line. Otherwise
+    // the `--all` in `delete --all` would count as a key. The command `update` is exempt: it treats all words as data,
+    // as it did in the Go prototype.
     let is_cli_option = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
     let cli_options: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_cli_option(word)).map(str::as_bytes).collect();
     // A `--word` inside quotes is only part of a longer argument, so it is not an option.
@@ -63,7 +63,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     if !is_verb && name.is_none() && !spellings::is_foreign_command(first.as_bytes()) && !first.starts_with('-') {
         let suggestion =
             closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
-        let why = InvalidCommand(format!("there is no {first:?}; {suggestion}`help` lists the commands"));
+        let why = InvalidCommand(format!("{first:?} is not a command; {suggestion}`help` lists the commands"));
         // A line with several commands is left to the store's parser, whose error says which command is wrong.
         return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(why.to_string()));
     }
@@ -85,16 +85,16 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
 fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
     let invalid = |why: &str| ParsedLine::Invalid(InvalidCommand(why.to_owned()).to_string());
     match command {
-        None | Some(Command::Repl) => invalid("this is the interactive client already"),
+        None | Some(Command::Repl) => invalid("you are already in the interactive client"),
         Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
-            invalid("standard input holds the commands here; name a file")
+            invalid("the interactive client reads its commands from standard input; name a file instead of -")
         }
         Some(command) => ParsedLine::Program(Box::new(Program { words, command })),
     }
 }
 
-/// Formats a command-line error and its tips as one line, without the usage text. In a pipe, each input line must get
-/// exactly one line as its answer.
+/// Formats a command-line error and its tips as one line, without the usage text. When the client reads from a
+/// pipe, each input line must get exactly one line as its answer.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return InvalidCommand("a subcommand is missing; add --help to list the subcommands".to_owned()).to_string();
@@ -106,15 +106,16 @@ fn one_line(error: &clap::Error) -> String {
     InvalidCommand(parts.join("; ")).to_string()
 }
 
-/// The handling of Ctrl-C, which reaches both this client and the command that it runs. Ctrl-C ends the client only
-/// while no command runs.
+/// The handling of Ctrl-C, which reaches both the interactive client and its child process. Ctrl-C ends the client only
+/// while no child process runs.
 pub struct Interrupts {
     /// Whether the next SIGINT terminates the client.
     exits_client: Arc<AtomicBool>,
 }
 
 impl Interrupts {
-    /// Handles Ctrl-C from now on. Call it once: removing a handler does not restore the default action.
+    /// Handles Ctrl-C from now on. Call this function only once, because removing a handler does not restore the
+    /// default action.
     pub fn handle() -> Result<Self, CommandError> {
         let exits_client = Arc::new(AtomicBool::new(true));
         if !signals::is_ignored(SIGINT) {
@@ -126,7 +127,8 @@ impl Interrupts {
 }
 
 impl Program {
-    /// Runs the command against the cluster of the interactive client, unless its own options select another one.
+    /// Runs the command against the cluster of the interactive client, unless the command's own options select another
+    /// cluster.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
         let mut process = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
@@ -169,7 +171,8 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
         0 => Exit::Ok,
         // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
-        // The exit code is not interpreted, because it may come from the user's command that ran under the lock.
+        // `Claim` commands, such as `lock`, may run a program of the user. The exit code may be that program's, so it
+        // is not interpreted.
         _ if matches!(command, Command::Claim(_)) => Exit::Error,
         // As with store requests, "key not found" is an answer and not an error.
         code if code == Exit::False as i32 => Exit::Ok,

@@ -1,4 +1,4 @@
-//! `ios clients`: connections with their sessions, and watches.
+//! `ios clients` lists the client connections and the watches of all members. Each connection shows its sessions.
 
 use super::{
     cell, format_size, is_json,

@@ -1,4 +1,5 @@
-//! `ios du`: adds up the pages of two size queries, one for the keys and one for their history.
+//! `ios du`: shows how much space each key prefix uses. It sends two paginated size queries, one for the keys and one
+//! for their history, and adds up the results.
 
 use super::{cell, format_size, is_json, table, with_bytes};
 use crate::{

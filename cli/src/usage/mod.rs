@@ -21,7 +21,7 @@ pub enum UsageCommand {
     /// Show the busiest clients and prefixes of all members
     ///
     /// The rates cover the last 5 to 10 seconds. On a terminal, the table is redrawn until Ctrl-C. Otherwise it is
-    /// printed once, and the exit code is 8 if a member is missing.
+    /// printed once, and the exit code is 8 if a member is missing from the result.
     #[command(before_help = "Examples:\n  ios top\n  ios top --once --limit 3\n  ios top -o json")]
     Top {
         /// Print once, even on a terminal
@@ -30,18 +30,18 @@ pub enum UsageCommand {
         /// Redraw after this time
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span, conflicts_with = "once")]
         every: Span,
-        /// Show at most this many clients, and as many prefixes [default: 20; in JSON all]
+        /// Show at most this many clients and this many prefixes [default: 20, or all in JSON]
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
     /// List the connections, sessions and watches of all members
     ///
-    /// The exit code is 8 if a member is missing.
+    /// The exit code is 8 if a member is missing from the result.
     #[command(before_help = "Examples:\n  ios clients\n  ios clients -o json")]
     Clients,
     /// Show the keys, bytes and history of each prefix, and the largest keys
     ///
-    /// Bytes are those of keys and values. A prefix includes the prefixes below it. No value is transferred.
+    /// The sizes count both keys and values. A prefix includes the prefixes below it. No value is transferred.
     #[command(before_help = "Examples:\n  ios du\n  ios du /registry/ --depth 2")]
     Du {
         /// Measure only keys with this prefix
@@ -49,7 +49,7 @@ pub enum UsageCommand {
         /// Show this many levels below the prefix. A slash ends a level
         #[arg(short, long, value_name = "N", default_value_t = 1)]
         depth: u8,
-        /// Show at most this many prefixes [default: 20; in JSON all]
+        /// Show at most this many prefixes [default: 20, or all in JSON]
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
@@ -96,7 +96,7 @@ fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Adds a key or a prefix to a JSON object.
+/// Adds the field `name` to a JSON object. The field holds `bytes`, which is a key of the store or a prefix.
 fn with_bytes(mut object: Value, name: &str, bytes: &[u8]) -> Value {
     insert_bytes(object.as_object_mut().expect("the caller passes an object"), name, bytes);
     object

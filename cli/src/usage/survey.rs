@@ -19,7 +19,7 @@ use std::io;
 
 pub struct Surveyor {
     cluster: ClusterId,
-    /// The given addresses, and those that members have reported. The first one is in use.
+    /// The given addresses, and those that members have reported. The first address in the list is in use.
     endpoints: Vec<String>,
     /// The connection stays open between surveys, so that `ios top` does not log in again for each redraw.
     connection: Option<DirectConnection>,
@@ -46,7 +46,7 @@ impl Surveyor {
                 Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
                 Ok(_) => "it gave an unexpected answer".to_owned(),
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    format!("{error}; it may run an older version")
+                    format!("{error}; the member may be running an older version")
                 }
                 Err(error) => error.to_string(),
             };
@@ -79,6 +79,7 @@ fn no_member(why: impl std::fmt::Display) -> CommandError {
     CommandError::new(Exit::Unreachable, format!("no member answers; {why}"))
 }
 
+/// The notice about a member whose clients are missing from the survey's result.
 pub fn describe_missing(MissingMember { name, reason }: &MissingMember) -> String {
     format!("the clients of {name} are missing: {reason}; see `ios doctor`")
 }

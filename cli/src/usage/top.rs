@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 const TRAFFIC_HEADING: [&str; 7] = ["REQ/S", "WRITE/S", "ERR/S", "IN/S", "OUT/S", "MEAN", "MAX"];
 /// The number of terminal lines that the live display reserves for its title, headings and other text around the rows.
-const FRAME_LINES: usize = 8;
+const RESERVED_LINES: usize = 8;
 
 /// Keeps redrawing the tables if `interval` is set, stdout is a terminal and the format is not JSON. Otherwise prints
 /// once.
@@ -26,28 +26,33 @@ pub fn run(global: &Global, interval: Option<Span>, rows_max: usize) -> Result<E
     let top: TopResponse = surveyor.ask(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
         _ if is_json(global) => line(to_json(&top, rows_max))?,
-        Some(interval) => return follow(surveyor, top, interval, rows_max),
+        Some(interval) => return keep_redrawing(surveyor, top, interval, rows_max),
         None => data(tables(&top, rows_max).as_bytes())?,
     }
     Ok(report_missing(&top.missing))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the command has nothing else to wait for")]
-fn follow(mut surveyor: Surveyor, first: TopResponse, interval: Span, rows_max: usize) -> Result<Exit, CommandError> {
+fn keep_redrawing(
+    mut surveyor: Surveyor,
+    first: TopResponse,
+    interval: Span,
+    rows_max: usize,
+) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
     let mut answer = Ok(first);
     loop {
         let text = match answer {
             Ok(top) => {
                 let lines = terminal_size().map_or(usize::MAX, |(lines, _)| lines);
-                let rows_per_table = lines.saturating_sub(FRAME_LINES + top.missing.len()) / 2;
+                let rows_per_table = lines.saturating_sub(RESERVED_LINES + top.missing.len()) / 2;
                 let missing: String = top.missing.iter().map(|member| describe_missing(member) + "\n").collect();
                 format!("{missing}\n{}", tables(&top, rows_max.min(rows_per_table.max(1))))
             }
             Err(CommandError { exit: Exit::Unreachable, message }) => message.replace("; ", "\n"),
             Err(error) => return Err(error),
         };
-        redraw(&format!("The last 5 to 10 seconds at all members. Ctrl-C ends.\n{text}"))?;
+        redraw(&format!("Traffic of all members in the last 5 to 10 seconds. Press Ctrl-C to quit.\n{text}"))?;
         std::thread::sleep(interval.into());
         answer = surveyor.ask(Topic::Top);
     }
@@ -65,7 +70,7 @@ fn tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) 
     format!("{clients}\n{}", table(&heading, prefixes.iter().take(rows_max).map(prefix), prefixes.len()))
 }
 
-/// The cells under [`TRAFFIC_HEADING`]. `traffic` has rates per minute, and the cells show rates per second.
+/// The cells under [`TRAFFIC_HEADING`]. `traffic` holds rates per minute, but the cells show rates per second.
 fn cells(traffic: Option<Traffic>) -> Vec<String> {
     let it = traffic.unwrap_or_default();
     let rate = |rate| format!("{:.*}", usize::from((1..600).contains(&rate)), per_second(rate));

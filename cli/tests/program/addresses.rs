@@ -1,4 +1,5 @@
-//! Addresses and ids are validated before they are accepted. A command reports the real cause instead of timing out.
+//! Addresses and ids are validated before they are accepted. If one is wrong, the command reports the real
+//! cause instead of timing out.
 
 use crate::{
     bad_input::assert_command_refused,
@@ -44,7 +45,7 @@ fn health_probe_tells_whether_one_member_is_ready() {
     cluster.start_member(1);
     cluster.start_member(2);
     eventually("the member is ready", || probe(&cluster, "simple") == (0, "ok\n".to_owned()));
-    // Unlike `ios health`, the probe does not depend on all members.
+    // Unlike `ios health`, the probe succeeds even if another member is down.
     cluster.kill(2);
     eventually("the member is still ready", || probe(&cluster, "json").1.contains(r#""ready":true"#));
 }
@@ -127,7 +128,7 @@ fn member_is_not_added_with_an_unreachable_address() {
     let (actual, advertised) = (cluster.client_address(new).to_string(), format!("{}:7200", unique_loopback_address()));
     cluster.edit_config(|text| text.replace(&actual, &advertised));
     cluster.start_new_disk(new, &["--listen-client", &actual]);
-    eventually("the disk has joined", || cluster.log(new).contains("joined the cluster"));
+    eventually("the new machine has joined the cluster", || cluster.log(new).contains("joined the cluster"));
     assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
     assert_command_refused(&mut add, 4, &[&advertised, "nothing listens there"]);

@@ -28,7 +28,7 @@ fn objects(archive: &Archive) -> impl Iterator<Item = (Object, PathBuf)> {
     entries.filter_map(|entry| Some((Object::parse(entry.file_name().to_str()?)?.1, entry.path())))
 }
 
-/// The last column of `ios history`, which has the values.
+/// The values that `ios history` prints in its last column, joined by spaces.
 fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
     let text = archive.expect(cluster, &format!("history --archive TARGET {options}"), 0, "unverified");
     let rows = text.lines().filter(|line| line.contains("unverified"));
@@ -141,6 +141,7 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
     assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
 }
 
+/// The file name of the backup has a date in the year 2100. The backup is used only if its content is the newest state.
 #[test]
 fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
     let (cluster, archive) = start("");
@@ -155,6 +156,7 @@ fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
 }
 
+/// The values exceed the 128 MiB of history that one replay of the archive keeps in memory.
 #[test]
 fn a_history_that_needs_several_replays_has_each_change_once() {
     let (cluster, archive) = start("");
@@ -170,6 +172,7 @@ fn a_history_that_needs_several_replays_has_each_change_once() {
     assert_eq!(revisions, Vec::from_iter((2..=98).rev()));
 }
 
+/// Older clients cannot decode the report's field about the last backup. A request with tag 0 imitates such a client.
 #[test]
 fn an_older_client_gets_its_report_without_the_last_backup() {
     let (cluster, archive) = start("");

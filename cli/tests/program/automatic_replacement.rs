@@ -1,5 +1,5 @@
-//! `replace = "auto"`: a member with an empty directory replaces its lost disk automatically, and never bootstraps a
-//! cluster.
+//! `replace = "auto"`: a member that starts with an empty data directory automatically makes it the replacement of its
+//! lost disk, and never bootstraps a cluster.
 
 use crate::{
     fixture::{
@@ -32,7 +32,7 @@ fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     cluster.start_member(lost);
     await_log(&cluster, lost, "which may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(3));
-    eventually("it is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
+    eventually("the replacement is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
     assert_both_vote(&mut cluster, lost, leader);
 }
 
@@ -87,7 +87,7 @@ fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     // on another machine.
     let listen = format!("--listen-client {host}:7200 --http {host}:7300");
     let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {dir} {listen} 2> {}", log.display()));
-    eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));
+    eventually("the second process waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));
     assert!(!data.exists());
 }
 

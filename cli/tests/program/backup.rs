@@ -115,7 +115,7 @@ fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
     }
     for watch in &mut watches {
         assert_eq!(watch.exit_code(), Some(6));
-        assert!(watch.stderr().contains("until it is started anew"));
+        assert!(watch.stderr().contains("until it is restarted"));
     }
 }
 
@@ -143,7 +143,7 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
         last = token_and_lease_id(cluster);
     };
     // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its
-    // start, not on the time of the restore.
+    // start, not on the time of the restore. The cluster `drill` stands for a rehearsal of a restore.
     let mut standby = blank(1);
     assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
     let drill = restored(1, &newer, &[]);
@@ -156,7 +156,7 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     standby.leader();
     assert_increased(&standby);
 
-    // A restart continues from the stored revision, and does not read the clock again.
+    // A restarted member continues from the stored revision, and does not derive a new one from the clock.
     let revision = standby.status(0).unwrap().revision.0;
     standby.kill(0);
     standby.start_member(0);
@@ -219,7 +219,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
         let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&damaged)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
     };
-    // `head` is the length of the first line, including its newline.
+    // The first line of a backup is its header. `head` is the length of that line, including its newline.
     let head = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let end = intact.len();
     for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
@@ -266,7 +266,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
         let mut new = blank(3);
         assert_eq!([0, 1].map(|id| restore(&new, id, &first, &[]).2), [0, 0]);
         let (_, errors, exit) = restore(&new, 0, &second, &[]);
-        assert!(exit == 2 && errors.contains("holds a member's data already, which stays as it is"), "{errors}");
+        assert!(exit == 2 && errors.contains("holds a member's data already, so nothing was restored"), "{errors}");
         if is_restored {
             assert_eq!(restore(&new, 2, &second, &[]).2, 0);
         } else {
@@ -342,7 +342,7 @@ fn stale_backup_works_without_a_quorum() {
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
     let (_, errors, exit) = printed(cluster.command(&["backup", utf8(&file), "--timeout", "1s"]).output().unwrap());
-    assert!(exit == 6 && errors.contains("With --stale, a backup takes what one member has"), "{exit}: {errors}");
+    assert!(exit == 6 && errors.contains("With --stale, a backup needs no quorum"), "{exit}: {errors}");
     assert!(!file.exists());
     cluster.ios(&["backup", utf8(&file), "--stale"]);
     assert_eq!(restored(1, &file, &[]).ios(&["get", "a"]), "1\n");
@@ -448,7 +448,7 @@ fn backups_go_through_streams_and_links() {
         ("IOS backup - --keep 1", "not a stream"),
         ("ln -s loop loop; IOS backup loop", "a loop of symbolic links"),
         ("IOS backup /dev/full", "No space left"),
-        ("IOS backup inspect folder", "Name the file of a backup"),
+        ("IOS backup inspect folder", "Give the path of a backup file"),
         ("head -c 200 piped | IOS backup inspect -", "standard input is cut off"),
     ] {
         let (output, exit) = shell(&cluster, line);
@@ -518,7 +518,7 @@ fn backup_page_commands_work() {
     fs::copy(new.config(), root.path().join("ios.toml")).unwrap();
     let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
     let [periodic_backup, restore, _serve, ..] = commands[..] else {
-        panic!("other commands than expected: {commands:?}")
+        panic!("the page has unexpected commands: {commands:?}")
     };
     for id in 0..3 {
         let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new.data(id)));
@@ -540,7 +540,7 @@ fn cluster_with_large_value() -> Cluster {
     cluster
 }
 
-/// Runs a command under `ulimit -f`.
+/// Runs `ios` with the arguments of `command`, under a limit on the size of the files that it writes (`ulimit -f`).
 fn run_with_size_limit(command: &Command) -> Output {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -597,7 +597,7 @@ fn waiting_lock_leader_and_register_commands_end_when_their_cluster_is_replaced_
     }
     for running in &mut waiting {
         assert_eq!(running.exit_code(), Some(6));
-        assert!(running.stderr().lines().last().unwrap().contains("until it is started anew"));
+        assert!(running.stderr().lines().last().unwrap().contains("until it is restarted"));
     }
     assert!(waiting[2].stderr().contains("stopped\n"));
 }

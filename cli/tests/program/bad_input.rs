@@ -81,7 +81,7 @@ fn unsafe_quorums_are_refused() {
 }
 
 #[test]
-fn a_quorum_system_is_explained_or_refused_with_a_disjoint_pair() {
+fn a_quorum_system_is_explained_and_an_unsafe_one_is_refused_with_two_disjoint_quorums() {
     let explain = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
         clean(&mut command);
@@ -101,7 +101,7 @@ fn a_quorum_system_is_explained_or_refused_with_a_disjoint_pair() {
             &["is unsafe", "phase 2 quorum {n0} and the phase 1 quorum {n1 n2 n3}"][..],
         ),
         ("explicit:q2=0+1,2/q1=1+0", "3", &["is unsafe", "phase 2 quorum {n2} and the phase 1 quorum {n0 n1}"]),
-        ("fixed:0", "3", &["is unsafe", "{} and all 3"]),
+        ("fixed:0", "3", &["is unsafe", "not even the set of all 3"]),
         ("fixed:4", "3", &["is impossible"]),
         ("grid:2x2", "5", &["needs 4 members, but there are 5"]),
         ("weighted:1,1", "2", &["such as weighted:3,1,1,1/q2=4/q1=3"]),
@@ -118,7 +118,7 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_refused() {
     let config = write_config(directory.path(), "");
     let data = |name: &str| directory.path().join(name).display().to_string();
     let serve = |data: &str, words: &[&str]| assert_refused(&["serve", "--config", &config, "--data", data], 2, words);
-    let advice = "its cluster refuses it with an empty directory. Only a member of a new cluster starts with --init: ";
+    let advice = "returns with an empty directory. Only a member of a new cluster starts with --init: ";
     serve(&data("missing"), &["does not exist", advice, "--init"]);
     fs::create_dir(data("blank")).unwrap();
     serve(&data("blank"), &["is empty", advice]);
@@ -159,7 +159,7 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
             cluster.data(1).to_str().unwrap(),
         ],
         2,
-        &["Formatting it would destroy that", "start the member without formatting: "],
+        &["Formatting would destroy that data", "start the member without formatting: "],
     );
 }
 
@@ -187,7 +187,7 @@ fn a_second_process_on_one_directory_and_a_port_in_use_are_refused() {
     cluster.leader();
     let data = cluster.data(0).display().to_string();
     let mut second = cluster.command(&["serve", "--data", &data]);
-    assert_command_refused(&mut second, 2, &["in use by another process (pid ", "Stop that one first: kill "]);
+    assert_command_refused(&mut second, 2, &["in use by another process (pid ", "Stop the other process first: kill "]);
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
 
     cluster.kill(0);
@@ -235,8 +235,8 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Pretends to be a member, and accepts two connections. Answers only `Body::Members`, and returns the number of other
-/// requests.
+/// Pretends to be a member, and accepts two connections. Answers only `Body::Members`. Returns the number of other
+/// requests, which it leaves unanswered.
 fn answer_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(addresses.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });

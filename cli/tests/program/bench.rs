@@ -62,6 +62,7 @@ fn request_count_key_count_and_sizes_match_the_options() {
 fn watches_and_leases_run_alongside_the_load() {
     let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
+    // `beside` has the results of the watches and leases that ran alongside the load.
     let beside = &run["beside"];
     let events = beside["events_after_answer"]["count"].as_u64().unwrap();
     assert!(events >= 30 * 40 && events.is_multiple_of(30) && beside["events_missing"] == 0, "{beside}");
@@ -104,8 +105,8 @@ fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
     let run = measure(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
     let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
     assert_eq!(done + behind, 200, "{run}");
-    // One client cannot make a million requests a second. The result reports how many were never sent. The latency of a
-    // request that was sent late includes the delay.
+    // One client cannot make a million requests a second. `behind` counts the requests that were never sent. The
+    // latency of a request that was sent late includes the delay.
     let run = measure(&cluster, &["--seconds", "1", "--clients", "1", "--rate", "1000000"]);
     let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
     assert!(behind > 500_000 && done + behind == 1_000_000, "{run}");
@@ -133,7 +134,7 @@ fn unknown_outcomes_are_counted_separately() {
 }
 
 #[test]
-fn csv_files_have_the_prototypes_columns_and_are_appended_to() {
+fn csv_files_have_the_columns_of_the_go_prototype_and_each_run_appends() {
     let cluster = one_member_cluster();
     let directory = cluster.root.path().join("results");
     let table = |name: &str| read_lines(&directory.join(name));
@@ -226,7 +227,11 @@ fn impossible_measurements_are_refused() {
             output.status
         );
     };
-    fails_with(&["run", "--keys", "1000", "--key-size", "2"], 2, "1000 keys need keys of 3 bytes, not 2");
+    fails_with(
+        &["run", "--keys", "1000", "--key-size", "2"],
+        2,
+        "1000 distinct keys need a key size of at least 3 bytes, not 2",
+    );
     fails_with(&["run", "--seconds", "1", "--requests", "1"], 2, "cannot be used with");
     fails_with(&["run", "--rate", "5", "--interval", "5"], 2, "cannot be used with");
     fails_with(&["sweep", "--clients-min", "5", "--clients-max", "4"], 2, "--clients-min 5 is above --clients-max 4");

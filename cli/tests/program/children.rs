@@ -1,6 +1,7 @@
 //! The lifetime of child processes: none outlives the lock that it runs under, or the `ios` command that started it.
 //!
-//! The *holder* is the `ios lock` process. The *guard* is its child process, which runs the user's command.
+//! The *holder* is the `ios lock` process. The *guard* is its child process, which runs the user's command. A *job* is
+//! a process that this command starts, or the command itself.
 
 use crate::{
     claims::{RunningCommand, command, one_member, outcome, wait_for_lines},
@@ -118,7 +119,7 @@ fn holder_that_cannot_refresh_its_lock_sends_sigterm_and_fails() {
 }
 
 #[test]
-fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
+fn holder_keeps_the_lock_and_reports_a_process_that_it_cannot_kill() {
     let (cluster, _) = one_member();
     // With this library preloaded, `kill` fails as it would for a process started by `sudo`.
     let source = "#include <errno.h>\nint kill(int pid, int signal) { errno = EPERM; return -1; }";
@@ -160,7 +161,7 @@ fn unrunnable_command_fails_before_waiting_for_the_lock() {
 }
 
 #[test]
-fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
+fn a_waiting_ios_lock_runs_its_command_after_its_executable_and_working_directory_were_replaced() {
     let (cluster, _) = one_member();
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
@@ -182,7 +183,7 @@ fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
 }
 
 /// Copies the program with `cp`. If this process opened the copy for writing, another test's child could inherit the
-/// descriptor, and then the copy could not be run.
+/// descriptor. A file that is open for writing cannot be executed (`ETXTBSY`).
 fn copy_program(to: &Path) {
     assert_success(&Command::new("cp").arg(IOS).arg(to).output().unwrap());
 }

@@ -56,8 +56,8 @@ impl Drop for RunningCommand {
     }
 }
 
-/// A command that runs in the cluster's directory. `--config` is inserted right after the first argument, because it
-/// must come before any `--`.
+/// Builds an `ios` command that runs in the cluster's directory. `--config` is inserted right after the first argument,
+/// because the option must come before any `--`.
 pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = cluster.command(&arguments[..1]);
     command.args(&arguments[1..]).current_dir(cluster.root.path());
@@ -163,7 +163,7 @@ fn command_is_terminated_when_its_lock_is_lost() {
 }
 
 #[test]
-fn leader_command_prints_the_value_and_a_semaphore_has_several_holders() {
+fn leader_command_prints_the_winners_value_and_a_semaphore_has_several_holders() {
     let (cluster, file) = one_member();
     assert_eq!(RunningCommand::start(&cluster, &["leader", "scheduler"]).exit_code(), Some(3));
     let _leader = RunningCommand::start(&cluster, &["elect", "scheduler", "host-1", "--", "sleep", "60"]);
@@ -202,19 +202,19 @@ fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
 }
 
 #[test]
-fn a_job_runs_once_per_period_and_only_success_counts() {
+fn a_job_runs_once_per_period_and_failed_runs_do_not_count() {
     let (cluster, _) = one_member();
     let start = |period, script| {
         RunningCommand::start(&cluster, &["lock", "job", "--once-per", period, "--", "sh", "-c", script])
     };
     assert_eq!(start("1d", "exit 1").exit_code(), Some(1));
     assert_eq!(start("1d", "kill -9 $$").exit_code(), Some(128 + 9));
-    assert_eq!(cluster.ios(&["lease", "ls"]), "", "a failed run leaves nothing");
+    assert_eq!(cluster.ios(&["lease", "ls"]), "", "a failed run leaves no lease behind");
     let mut hosts = [(); 3].map(|()| start("1d", "echo >> runs"));
     let mut codes = hosts.each_mut().map(|host| host.exit_code().unwrap());
     codes.sort_unstable();
     assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
-    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "the last run does not block the lock");
+    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "a finished run holds no lock");
     let advice = hosts.iter().map(RunningCommand::stderr).find(|text| text.contains("not run")).unwrap();
     cluster.ios(&["delete", advice.split_once("ios delete ").unwrap().1.trim()]);
     assert_eq!(start("500ms", "true").exit_code(), Some(0));
@@ -254,7 +254,7 @@ fn mismatched_permit_count_is_an_error() {
 }
 
 #[test]
-fn lock_name_that_prefixes_other_keys_is_refused_without_advice_to_delete_them() {
+fn lock_name_that_is_a_prefix_of_other_keys_is_refused_without_advice_to_delete_them() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "deploy/version", "7"]);
     for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {

@@ -1,4 +1,4 @@
-//! Too many or misbehaving clients: a member refuses them with a reason and serves all others.
+//! Tests that a member refuses excess or misbehaving clients with a reason, and keeps serving all other clients.
 
 use crate::fixture::{Cluster, clean, eventually};
 use iosdb_core::{
@@ -12,8 +12,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A limit of 344 open files leaves 24 for clients. The member reserves 256 for peers, disk and operators, and 64 for
-/// telling excess clients why they are refused.
+/// A limit of 344 open files leaves 24 for clients. The member reserves 256 files for peers, the disk and operators. It
+/// reserves another 64 for connections on which it tells excess clients why they are refused.
 #[test]
 fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let cluster = Cluster::prepare(1, "");

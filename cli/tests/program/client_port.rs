@@ -1,4 +1,4 @@
-//! Every client address speaks the native protocol, gRPC and HTTP. The `metrics` address serves no keys.
+//! Every client address speaks the native protocol, gRPC and HTTP. The `metrics` address gives no access to keys.
 
 use crate::{
     fixture::{Cluster, connect, eventually},

@@ -101,9 +101,10 @@ fn stale_identity_file_prevents_the_start() {
     assert!(why.contains("--replace"), "{why}");
 }
 
-/// Runs a proxy in front of `member`. The proxy drops the first `ChangeMembers` request, and closes its connection.
-fn lose_first_change(listener: &TcpListener, member: SocketAddr) {
-    let mut has_lost_one = false;
+/// Runs a proxy in front of `member`. The proxy drops the first `ChangeMembers` request, and closes the connection
+/// on which that request arrived.
+fn run_proxy_that_drops_first_change(listener: &TcpListener, member: SocketAddr) {
+    let mut has_dropped_change = false;
     for mut client in listener.incoming().map(Result::unwrap) {
         let mut server = TcpStream::connect(member).unwrap();
         let mut replies = (server.try_clone().unwrap(), client.try_clone().unwrap());
@@ -112,8 +113,8 @@ fn lose_first_change(listener: &TcpListener, member: SocketAddr) {
         'connection: while let Ok(read @ 1..) = client.read(&mut scratch) {
             let mut bytes = &scratch[..read];
             while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
-                if matches!(request.body, Body::Admin(Admin::ChangeMembers { .. })) && !has_lost_one {
-                    has_lost_one = true;
+                if matches!(request.body, Body::Admin(Admin::ChangeMembers { .. })) && !has_dropped_change {
+                    has_dropped_change = true;
                     break 'connection;
                 }
             }
@@ -124,12 +125,12 @@ fn lose_first_change(listener: &TcpListener, member: SocketAddr) {
 }
 
 #[test]
-fn a_lost_change_is_repeated() {
+fn operator_resends_a_lost_membership_change() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     let (listener, member) = (TcpListener::bind("127.0.0.1:0").unwrap(), cluster.client_address(0));
     let proxy = listener.local_addr().unwrap().to_string();
-    thread::spawn(move || lose_first_change(&listener, member));
+    thread::spawn(move || run_proxy_that_drops_first_change(&listener, member));
     let moved = Addresses { peer: Some("127.0.0.1:9".to_owned()), ..Addresses::default() };
     let edit = Edit { moves: [(NodeId(0), moved)].into(), ..Edit::default() };
     let outcome = Operator::connect([proxy], Duration::from_secs(30)).unwrap().change(&edit, false).unwrap();

@@ -21,7 +21,8 @@ fn stdout_of(output: &Output) -> String {
 fn every_preset_starts_a_working_cluster() {
     for preset in ["simple", "delegated", "fpaxos"] {
         let example = stdout_of(&config(&["example", "--preset", preset], &[]));
-        // Only the part of the example above its members is used. `Cluster` adds members with this test's addresses.
+        // Only the settings before the example's first `[[member]]` are used. `Cluster` adds members with this test's
+        // addresses.
         let settings = example.split_once("[[member]]").unwrap().0;
         let cluster = Cluster::start(3, settings);
         cluster.leader();

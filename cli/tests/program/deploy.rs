@@ -1,4 +1,4 @@
-//! The files in `deploy/`: the binary accepts every command line and configuration in them.
+//! Tests that the program accepts every command line and every configuration in the files of `deploy/`.
 
 use crate::fixture::{IOS, clean};
 use std::{fs, path::Path, process::Command};

@@ -1,4 +1,5 @@
-//! `ios dev`: its cluster works, and it deletes temporary data only when no member needs that data.
+//! Tests of `ios dev`: the cluster that the command starts works, and the command deletes temporary data only when no
+//! member needs that data.
 
 use crate::fixture::{
     IOS, assert_success, clean,
@@ -13,7 +14,7 @@ use std::{
 };
 
 #[test]
-fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
+fn temporary_data_is_removed_on_sighup() {
     let dev = Dev::start(&["-n", "1"]);
     let root = dev.root();
     dev.stop_with_signal(Signal::HUP);
@@ -24,7 +25,7 @@ fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
 fn explicit_data_directory_is_kept_and_config_settings_apply() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("cluster");
-    // `ios dev` uses the settings of this file, but not the addresses of its members.
+    // `ios dev` uses the settings in this file, but ignores the member addresses in it.
     let config = root.path().join("three.toml");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"10.0.0.{id}:8090\"\nclient = \"10.0.0.{id}:8080\"\n");
     fs::write(&config, format!("[node]\nmax_batch = 7\n{}{}{}", member(1), member(2), member(3))).unwrap();

@@ -116,7 +116,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
     }
     assert_eq!(findings(&cluster), []);
     assert!(!cluster.ios(&["status"]).contains("elections"));
-    assert!(unplanned_elections(&cluster) <= 2, "only the bootstrap counts");
+    assert!(unplanned_elections(&cluster) <= 2, "only the elections at bootstrap may count as unplanned");
 
     cluster.kill((cluster.leader() + 1) % 3);
     assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");

@@ -1,4 +1,5 @@
-//! Following the advice of `ios doctor` solves the problem: the tests run the commands that it prints, unchanged.
+//! Tests that the advice of `ios doctor` works. Each test causes a problem, runs the commands that `ios doctor` prints
+//! without changing them, and waits until the cluster is healthy.
 
 use crate::fixture::{Cluster, advice::AdvisedCluster, eventually};
 use rustix::process::Signal;

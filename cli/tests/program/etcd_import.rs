@@ -1,5 +1,5 @@
-//! `ios import --etcd`, with another Ios cluster as the source, because Ios speaks etcd's protocol too.
-//! One test follows `docs/moving-from-etcd.md`.
+//! Tests of `ios import --etcd`. The source is another Ios cluster, because Ios speaks etcd's protocol too.
+//! One test runs the example in `docs/moving-from-etcd.md`.
 
 use crate::fixture::{
     Cluster, eventually,
@@ -56,7 +56,7 @@ fn import_copies_keys_changes_and_leases() {
     assert_eq!((code, answer.trim()), (Some(0), &*expected_answer));
     let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(keys(&from), keys(&to));
-    // A client with a cached etcd revision gets an error, and must read again.
+    // A client that reads from the target at a revision of the source gets an error, and must read again.
     let old_read = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));
 }
@@ -71,7 +71,7 @@ fn an_interrupted_import_can_be_restarted() {
     drop(import);
     from.ios(&["txn", "put a 2; delete b"]);
     let refused = Import::start(&to, &source, &[]).wait();
-    assert!(refused.code == Some(4) && refused.notices.contains("Ios has 3 keys; to delete"), "{refused:?}");
+    assert!(refused.code == Some(4) && refused.notices.contains("Ios has 3 keys; to import"), "{refused:?}");
     let mut import = Import::start(&to, &source, &["--replace", "--json"]);
     import.expect("2 keys are copied");
     assert_eq!(to.ios(&["ls"]), "a, 2\nc, 1\n");

@@ -23,7 +23,7 @@ fn call(cluster: &Cluster, id: u8, path: &str, body: &str) -> u16 {
     ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "Grpc-Metadata-Hasleader: true\r\n", body.as_bytes()).0
 }
 
-/// Starts a call without waiting for its end. Dropping the socket cancels it.
+/// Starts a call without waiting for its end. Dropping the socket cancels the call.
 fn start_call(cluster: &Cluster, id: u8, path: &str, body: &str) -> TcpStream {
     let mut socket = connect(cluster.etcd_address(id));
     write!(socket, "POST /v3/{path} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
@@ -45,7 +45,8 @@ fn calls_are_counted_by_method_and_code() {
     assert_eq!(value("grpc_server_handling_seconds_count", put), 3.0);
     assert!(value("grpc_server_handling_seconds_sum", put) > 0.0);
     assert_eq!(value("etcd_server_proposals_failed_total", ""), 0.0);
-    // Each one-byte key or value takes 3 bytes with its protobuf tag and length.
+    // Two puts had a one-byte key and a one-byte value. Each of these four fields takes 3 bytes, including its protobuf
+    // tag and length.
     assert_eq!(value("etcd_network_client_grpc_received_bytes_total", ""), 12.0);
     assert!(value("etcd_network_client_grpc_sent_bytes_total", "") > 0.0);
 

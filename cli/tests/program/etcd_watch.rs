@@ -1,5 +1,5 @@
-//! etcd clients that watch and write while members are killed and restarted. They speak JSON, and fail over as the
-//! client libraries do: they resume from the revision after the last event.
+//! Tests etcd clients that watch and write while members are killed and restarted. The clients use the JSON API, and
+//! fail over as etcd's client libraries do: a watch resumes from the revision after its last event.
 
 use crate::fixture::{Cluster, eventually};
 use rustix::process::Signal;
@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longer than the 5 seconds within which a member answers, even if it has no leader.
+/// How long a write waits for its response. A member answers within 5 seconds even without a leader, so this is longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A watch that is idle for this long is reopened at another member.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,7 +53,7 @@ struct WatchState {
     progress_revision: u64,
 }
 
-/// Parses a 64-bit integer of etcd's JSON, which is a string. A missing one is 0.
+/// Parses a 64-bit integer, which etcd's JSON encodes as a string. A missing field counts as 0.
 fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }

@@ -1,7 +1,8 @@
 //! The formats are frozen: this program reads what earlier versions wrote, and still prints their JSON fields.
 //!
-//! `cli/tests/frozen/record` writes a folder for each level, once. `UPDATE_EXPECT` does not touch these files. If a
-//! test here fails, the program has broken a promise of `docs/compatibility.md`.
+//! The script `cli/tests/frozen/record` writes a folder of sample files once for each level (format version).
+//! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
+//! `docs/compatibility.md`.
 
 use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text};
 use iosdb_core::{
@@ -17,7 +18,7 @@ use std::{
     process::Command,
 };
 
-/// The folder of each level. Level 4 is the first that was released.
+/// The folder of each level. `INSIGHT_LEVEL`, which is 4, is the first level that was released.
 fn folders() -> impl Iterator<Item = PathBuf> {
     (INSIGHT_LEVEL..=NEWEST_LEVEL).map(|level| {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
@@ -54,8 +55,8 @@ fn unpack(from: &Path, to: &Path) {
     }
 }
 
-/// The first difference that a script could notice. `new` may have further fields. Without `is_exact`, only the names
-/// and types of fields count.
+/// The first difference that a script which parses the JSON could notice. `new` may have additional fields. Without
+/// `is_exact`, only the names and types of fields are compared, not their values.
 fn difference(old: &Value, new: &Value, is_exact: bool) -> Option<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(name, old)| match new.get(name) {
@@ -76,7 +77,7 @@ fn json_values(text: &str) -> Value {
     serde_json::Deserializer::from_str(text).into_iter::<Value>().map(Result::unwrap).collect()
 }
 
-/// Runs the commands of a transcript, and compares their JSON with the recorded one.
+/// Runs the commands of a transcript, and compares their JSON output with the recorded output.
 fn replay(cluster: &Cluster, transcript: &Path, is_exact: bool) {
     for step in fs::read_to_string(transcript).unwrap().split("$ ios ").skip(1) {
         let (line, old) = step.split_once('\n').unwrap();
@@ -87,7 +88,7 @@ fn replay(cluster: &Cluster, transcript: &Path, is_exact: bool) {
     }
 }
 
-/// Checks the keys, values and times to live. The ids of leases change with a restore or an import.
+/// Checks the keys, their values and their TTLs. Lease ids are ignored, because a restore or an import changes them.
 fn assert_has_the_keys(cluster: &Cluster, folder: &Path) {
     let keys = |export: &str| {
         let mut lines = json_values(export.split_once('\n').unwrap().1);
@@ -159,8 +160,9 @@ fn configuration_files_keep_their_meaning() {
     }
 }
 
-/// Requests and replies must not change, because logs and the messages of clients contain them. Fingerprints must not
-/// change, because members of different versions compare them during an upgrade.
+/// Requests and replies must not change, because they appear in stored logs and in the messages of older clients.
+/// Fingerprints (hashes of the state) must not change, because members of different versions compare them during an
+/// upgrade.
 #[test]
 fn requests_of_the_store_keep_their_replies_and_fingerprints() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -1,4 +1,5 @@
-//! Who changed a key, and when: `ios history`, `ios diff`, times as arguments, HTTP and the Rust client.
+//! Tests of the history, which tells who changed a key and when. They cover `ios history`, `ios diff`, commands that
+//! take a time in place of a revision, and access through HTTP and the Rust client.
 
 use crate::fixture::{Cluster, assert_success, backups::restored, code_and_text, eventually, http::ask};
 use iosdb_client::{Operation, Revision, Store, Transaction};
@@ -11,7 +12,7 @@ fn history(cluster: &Cluster, arguments: &[&str]) -> Vec<Value> {
 }
 
 #[test]
-fn authors_of_all_protocols_outlast_a_compaction_and_a_restore() {
+fn authors_are_recorded_for_every_protocol_and_survive_compaction_and_restore() {
     let cluster = Cluster::start(3, "");
     let follower = cluster.client_address((cluster.leader() + 1) % 3);
     assert_success(&cluster.command(&["put", "k", "1"]).env("SUDO_USER", "ada").output().unwrap());
@@ -29,7 +30,7 @@ fn authors_of_all_protocols_outlast_a_compaction_and_a_restore() {
     eventually("the lease expires", || history(&cluster, &["leased"])[0]["author"] == json!({"lease_expiry": true}));
     cluster.ios(&["compact", "6"]);
     let (code, text) = code_and_text(&mut cluster.command(&["get", "k", "--at", "1h"]));
-    assert!(code == 4 && text.contains("the oldest one that can be read is 20"), "{text}");
+    assert!(code == 4 && text.contains("the oldest time that can be read is 20"), "{text}");
     let file = cluster.config().with_file_name("history.backup");
     cluster.ios(&["backup", file.to_str().unwrap()]);
     for cluster in [&cluster, &restored(1, &file, &[])] {

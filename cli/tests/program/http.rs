@@ -26,7 +26,7 @@ pub fn start_one_member() -> (Cluster, SocketAddr) {
 }
 
 #[test]
-fn text_commands_give_the_same_answers_as_the_go_client() {
+fn text_commands_give_the_same_answers_as_the_go_prototypes_client() {
     let (cluster, address) = start_one_member();
     let ok = |text: &str| (200, text.to_owned());
     assert_eq!(get(address, "/request/update/A/3"), ok("OK\n"));

@@ -1,4 +1,5 @@
-//! Answers each of the five questions of `docs/insight.md` about [an incident](crate::fixture::incident).
+//! Stages [an incident](crate::fixture::incident), and checks that one command answers each of the five questions in
+//! `docs/insight.md`.
 
 use crate::fixture::{
     Cluster, code_and_text, eventually,

@@ -1,4 +1,5 @@
-//! `ios inspect` and `ios fsck` on the data directory of a stopped member, and how peers repair a corrupt record.
+//! Tests `ios inspect` and `ios fsck` on the data directory of a stopped member, and the repair of a corrupt record by
+//! peers.
 
 use crate::fixture::{Cluster, IOS, clean, eventually};
 use rustix::process::Signal;
@@ -72,7 +73,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 }
 
 #[test]
-fn a_damaged_genesis_is_reported_until_it_is_copied_from_another_member() {
+fn a_damaged_genesis_file_is_reported_until_it_is_copied_from_another_member() {
     let mut cluster = Cluster::start(3, "");
     // The cluster is bootstrapped once all members run.
     cluster.ios(&["put", "A", "first"]);
@@ -96,7 +97,8 @@ fn a_directory_without_data_is_refused() {
     let (code, text) = ios(&["init", "--data"], &data);
     assert_eq!(code, 0, "{text}");
     assert_eq!(ios(&["fsck"], &data).0, 0);
-    // Damages every copy of the identity. If only one were damaged, that would look like an interrupted update.
+    // Damages five of the six copies of the identity, so that no two intact copies remain. Damage to a single copy
+    // would look like an interrupted update.
     let identity = data.join("identity");
     let mut bytes = fs::read(&identity).unwrap();
     (0..5).for_each(|slot| bytes[slot * 4096 + 40] ^= 0xff);

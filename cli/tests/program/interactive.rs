@@ -38,7 +38,7 @@ const SEMICOLON_ERROR: &str = "Invalid command: the line ends with a semicolon; 
 const GREETING: &str = concat!(
     "Ios ",
     env!("CARGO_PKG_VERSION"),
-    ", interactive client. `exit` ends it.\n\
+    ", interactive client. Type `exit` to leave.\n\
      `help` lists the commands, `help put` explains one. Tab completes keys too.\n"
 );
 
@@ -78,13 +78,13 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
         (text(output.stdout), text(output.stderr), output.status.code().unwrap())
     };
     let (reported, stderr, code) = run(b"nonsense\n");
-    assert!(reported.starts_with("Invalid command: there is no \"nonsense\"; `help` lists"), "{reported}");
+    assert!(reported.starts_with("Invalid command: \"nonsense\" is not a command; `help` lists"), "{reported}");
     assert_eq!((stderr.as_str(), code), ("ios: line 1 failed\n", 2));
     // Lines after an invalid one still run. Empty lines are ignored, and lines may end with CR LF.
     let (reported, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
     let answers: Vec<&str> = reported.lines().collect();
     assert!(matches!(answers[..], [_, "OK", _, "1"]), "{reported}");
-    assert_eq!((stderr.as_str(), code), ("ios: 2 lines failed, first line 1\n", 2));
+    assert_eq!((stderr.as_str(), code), ("ios: 2 lines failed, starting with line 1\n", 2));
     let (reported, _, code) = run(b"lock job -- echo 1; get A\nlock job -- echo 2\nleader job\n");
     assert_eq!((reported.as_str(), code), ("Invalid command: this command needs a line of its own\n2\n", 2));
     assert_eq!(
@@ -116,8 +116,8 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.type_in("lock job -- echo \"the lock is held\"\r");
     terminal.expect("\nthe lock is held\nEnter command: ");
     terminal.type_in("help\r");
-    // Waits for the next prompt. If Ctrl-D were typed before it appears, the terminal driver would consume the key.
-    terminal.expect("help, exit: this text, the end\n\nEnter command: ");
+    // Waits for the next prompt. Before the prompt appears, the terminal driver would consume Ctrl-D itself.
+    terminal.expect("exit: to leave the interactive client\n\nEnter command: ");
     terminal.type_in("\u{4}");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
     assert!(cluster.root.path().join(".ios_history").exists());
@@ -162,11 +162,11 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
         let (answer, code) = run(line);
         assert!(answer.contains(part) && code == Some(0), "{line}: {code:?}, {answer}");
     }
-    // On a busy machine, the doctor might report findings.
+    // On a busy machine, `doctor` might report findings, and then exits with code 8.
     assert!(matches!(run("doctor"), (answer, Some(0 | 8)) if !answer.is_empty()));
     for (line, part) in [
         ("staus", "did you mean status?"),
-        ("help nonsense", "there is no \"nonsense\""),
+        ("help nonsense", "\"nonsense\" is not a command"),
         ("mget a b", "ios txn"),
         ("DEL a b", "delete A; delete B"),
         ("get a --sort-by=KEY", "order of the keys"),
@@ -191,8 +191,8 @@ fn the_tab_key_completes_keys_folder_by_folder() {
     for (keystrokes, shown) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
-        // Completion fetches only the first keys of `conf/many/`, whose names all start with `a`. It must not insert
-        // that `a`, because `conf/many/b` exists too.
+        // Completion fetches only the first keys below `conf/many/`, and their names all start with `a`. Completion
+        // must not insert that `a`, because `conf/many/b` exists too.
         ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
         ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
@@ -222,7 +222,7 @@ fn ctrl_c_ends_the_interactive_client_after_a_leader_command_has_ended() {
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     client.stdin.as_mut().unwrap().write_all(b"leader job\nhelp\n").unwrap();
     let mut lines = BufReader::new(client.stdout.as_mut().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("help, exit")), "`help` runs after `leader job` has ended");
+    assert!(lines.any(|line| line.unwrap().contains("exit: to leave")), "`help` runs after `leader job` has ended");
     kill_process(Pid::from_child(&client), Signal::INT).unwrap();
     eventually("the client ends", || client.try_wait().unwrap().is_some());
     assert_eq!(client.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
@@ -291,7 +291,7 @@ impl Terminal {
             let path = Path::new(OsStr::from_bytes(name.as_bytes()));
             File::options().read(true).write(true).open(path).unwrap()
         };
-        // With a controlling terminal, Ctrl-C sends a signal.
+        // `setsid --ctty` makes the pseudo-terminal the child's controlling terminal, so that Ctrl-C sends a signal.
         let mut session = Command::new(setsid());
         session.arg("--ctty").arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
@@ -486,7 +486,7 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
     let (code, reported) = put(&cluster);
-    // If the surviving member was still the leader when it got the request, the outcome is unknown.
+    // If the surviving member was still the leader when it got the request, the outcome is unknown (code 5).
     assert!([5, 6].contains(&code), "{reported}");
     let output = cluster.command(&["status"]).output().unwrap();
     assert_eq!(output.status.code(), Some(8), "{}", String::from_utf8_lossy(&output.stdout));

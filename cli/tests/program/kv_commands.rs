@@ -153,8 +153,8 @@ fn paginated_list_is_consistent() {
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
-    // `a` is on the first page and `z` on the last, and they always have equal values. The thread ends when the
-    // `writer` process does.
+    // The key `a` is on the first page of the list, and `z` on the last. One request increments both, so they always
+    // have equal values. The thread ends when the `writer` process exits.
     let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen_values = Vec::new();
     while seen_values.len() < 3 {

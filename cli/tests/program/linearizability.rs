@@ -28,7 +28,8 @@ use std::{
 
 const CLIENTS: u64 = 8;
 const KILLS: usize = 5;
-/// Segments are small, so that the log spans several. Timeouts are short, so that five elections take little time.
+/// Journal segments are small, so that the log spans several of them. Timeouts are short, so that five elections take
+/// little time.
 const SETTINGS: &str = "
 [timing]
 heartbeat = \"40ms\"

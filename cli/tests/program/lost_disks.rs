@@ -50,7 +50,8 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // If the `JOINING` file remained and this disk were replaced later, it would try to become a voter again.
+    // The marker file `JOINING` must be removed. Otherwise this disk would try to become a voter again after another
+    // disk has replaced it.
     eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
 
@@ -84,7 +85,7 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
         command.to_owned()
     };
     assert!(advice(&[]).starts_with(IOS));
-    assert!(advice(&["--init"]).starts_with("mv "), "the others refuse a newly formatted directory");
+    assert!(advice(&["--init"]).starts_with("mv "), "the other members refuse a newly formatted directory");
     fs::write(cluster.data(lost).join("identity"), "damaged").unwrap();
     assert!(advice(&[]).starts_with("mv "));
     fs::remove_file(cluster.data(lost).join("identity")).unwrap();

@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-/// A client that increments one key with compare-and-set. It is given only the addresses that the members have when it
-/// starts.
+/// A client that increments one key with compare-and-set. The client is given only the addresses that the members have
+/// at the start of the load.
 pub struct Load {
     stop: Arc<AtomicBool>,
     client: JoinHandle<u64>,

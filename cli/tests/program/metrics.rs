@@ -1,4 +1,5 @@
-//! `/metrics` of a real member: its format and values, and the metric names in the alerts, dashboard and manual.
+//! Tests the format and the values of `/metrics` on a real member. Also checks the metric names that the alerts, the
+//! dashboard and the manual use.
 
 use crate::{
     fixture::http::{complete_metrics, get},
@@ -45,8 +46,8 @@ fn parse_metrics(page: &str) -> Families {
     while let Some(line) = lines.next() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, text) = help.split_once(' ').unwrap();
-            let is_ours = ["ios_", "process_", "etcd_", "grpc_"].iter().any(|prefix| name.starts_with(prefix));
-            assert!(is_valid_name(name) && is_ours && text.ends_with('.'), "{line}");
+            let has_known_prefix = ["ios_", "process_", "etcd_", "grpc_"].iter().any(|prefix| name.starts_with(prefix));
+            assert!(is_valid_name(name) && has_known_prefix && text.ends_with('.'), "{line}");
             let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).expect("TYPE follows HELP");
             assert!(["gauge", "counter", "histogram"].contains(&kind), "{line}: {kind}");
             assert_eq!(kind == "counter", name.ends_with("_total"), "{name} is a {kind}");
@@ -75,7 +76,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     let before = parse_metrics(&page);
     for (name, (kind, samples)) in &before {
         // Some etcd-compatible metrics have no samples until there is a peer or a gRPC call.
-        // `manual_lists_all_metrics` checks those.
+        // `manual_lists_all_metrics` checks those metrics.
         let is_etcd_metric = name.starts_with("etcd_") || name.starts_with("grpc_");
         assert!(!samples.is_empty() || kind == "counter" || is_etcd_metric, "{name} has no samples");
     }

@@ -11,7 +11,7 @@ fn resolve<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
     item["$ref"].as_str().map_or(item, |target| api.pointer(&target[1..]).unwrap())
 }
 
-/// Stricter than JSON Schema: a field that the schema does not name is an error.
+/// Whether `value` matches `schema`. The check is stricter than JSON Schema: it rejects fields that the schema omits.
 fn fits(api: &Value, schema: &Value, value: &Value) -> bool {
     let schema = resolve(api, schema);
     let list = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
@@ -43,7 +43,7 @@ fn a_missing_unknown_or_mistyped_field_does_not_fit() {
 fn example<'a>(path: &str, operation: &'a Value) -> &'a str {
     let is_stream = operation["responses"]["default"]["$ref"] == "#/components/responses/StreamError";
     match operation["requestBody"]["content"]["text/plain"]["example"].as_str() {
-        Some(line) => line,
+        Some(example) => example,
         // A successful stream would never end. So a stream gets an invalid body, and only its error response is
         // checked.
         None if is_stream => "[",

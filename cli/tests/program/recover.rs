@@ -1,4 +1,5 @@
-//! `ios recover` on a real cluster that has lost its quorum.
+//! `ios recover` on a real cluster that has lost its quorum. A surviving disk is first *sealed*, so that its member
+//! never votes again.
 
 use crate::fixture::{
     Cluster, IOS,
@@ -50,6 +51,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     };
     let data = |id: u8| cluster.data(id).display().to_string();
     let config = cluster.config().display().to_string();
+    // Adapts a command from the documentation page to member `id` of this test's cluster.
     let for_member = |id: u8, line: &str| {
         let line = line.replace("/var/lib/ios", &data(id)).replace("--id 0", &format!("--id {id}"));
         line.trim_start_matches("ios ").replace("--config ios.toml", &format!("--config {config}"))
@@ -64,7 +66,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let [seal_command, build_command] = commands(&finding)[..] else { panic!("{finding}") };
     assert!(
         seal_command.ends_with(&for_member(2, seal)) && build_command.ends_with(&for_member(2, build)),
-        "the page differs: {finding}"
+        "the advice differs from docs/recovery.md: {finding}"
     );
     let printed = run_ok(&cluster, seal_command);
     assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
@@ -76,7 +78,10 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     assert!(!cluster.root.path().join("recovered.ios").exists());
     let documented = for_member(2, accept_loss);
     let suggested = next_commands(&printed)[0];
-    assert!(suggested.ends_with(documented.split_once(&config).unwrap().1), "the page differs: {printed}");
+    assert!(
+        suggested.ends_with(documented.split_once(&config).unwrap().1),
+        "the advice differs from docs/recovery.md: {printed}"
+    );
     let printed = run_ok(&cluster, suggested);
     assert_eq!(next_commands(&printed).len(), 3, "a command for each member: {printed}");
 

@@ -1,5 +1,5 @@
 //! The async Rust client against real members: its examples, its streams, and futures that are dropped.
-//! `docs/rust-client.md` shows the examples, and a test of the client checks that page against their source files.
+//! `docs/rust-client.md` shows the examples. A test in the client's crate checks that the page matches their source.
 
 #[path = "../../../runtime/client/examples/lock_and_watch.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]
@@ -152,6 +152,7 @@ enum ObservedOutcome {
     Dropped,
 }
 
+/// The state that the test shares with its writer tasks.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,

@@ -42,7 +42,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
 }
 
 #[test]
-fn zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_for_a_held_one() {
+fn an_attempt_with_zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_for_a_held_lock() {
     let (_cluster, store) = one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
     let _guard = attempt().unwrap();
@@ -97,7 +97,7 @@ fn a_semaphore_has_as_many_holders_as_permits() {
 }
 
 #[test]
-fn an_election_shows_its_leaders_one_after_the_other() {
+fn an_observer_of_an_election_sees_each_leader_in_turn() {
     let (cluster, store) = one_member();
     let election = store.election("scheduler").ttl(Duration::from_secs(1));
     let value = |leader: Option<Leader>| leader.map(|leader| String::from_utf8(leader.value.to_vec()).unwrap());

@@ -84,6 +84,7 @@ fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
     assert!(seen.len() > 190 && seen.is_sorted_by_key(|value| str::from_utf8(value).unwrap().parse::<u32>().unwrap()));
     drop(store.watch_from("conf/", first).unwrap());
     store.delete("conf/a").unwrap();
+    // `replay` first repeats the values in `seen`. Its next change is the deletion.
     let mut replay = replay.skip(seen.len());
     assert_eq!(replay.next().unwrap().unwrap().value, None);
 }

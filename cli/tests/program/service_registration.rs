@@ -56,7 +56,7 @@ fn command_that_exits_during_an_outage_is_not_reported_as_running() {
 }
 
 #[test]
-fn a_registration_leaves_the_keys_of_others_alone() {
+fn a_registration_does_not_overwrite_or_delete_a_key_that_another_client_wrote() {
     let (cluster, _) = one_member();
     let script = "echo > started; exec sleep 60";
     let mut service =

@@ -16,6 +16,7 @@ fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Runni
     RunningCommand::spawn(launcher.current_dir(cluster.root.path()).stdout(Stdio::null()))
 }
 
+/// A *wrapper* is an `ios` command that runs another command, such as `ios lock NAME -- COMMAND`.
 #[test]
 fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
     let (cluster, _) = one_member();
@@ -53,6 +54,7 @@ fn signals_that_are_not_ignored_reach_the_command() {
     assert_eq!(holder.exit_code(), Some(42));
 }
 
+/// A *standby* is a candidate of `ios elect` that waits in the queue while another candidate leads.
 #[test]
 fn a_standby_survives_reload_signals_and_leaves_the_queue_on_sigterm() {
     let (cluster, _) = one_member();

@@ -15,7 +15,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A full pipe: the next write to it blocks until it is read.
+/// A full pipe: the next write blocks until somebody reads from the pipe.
 fn full_pipe() -> (PipeReader, Stdio) {
     let (reader, mut writer) = pipe().unwrap();
     rustix::io::ioctl_fionbio(&writer, true).unwrap();
@@ -95,7 +95,7 @@ struct SingleMember {
 }
 
 impl SingleMember {
-    /// `make_config` returns the text of the configuration file. Members other than n0 never run.
+    /// `make_config` returns the text of the configuration file. The file may list other members, but only n0 runs.
     fn new(make_config: impl FnOnce(&SingleMember) -> String) -> Self {
         let root = tempfile::tempdir().unwrap();
         let address = unique_loopback_address();
@@ -182,7 +182,7 @@ fn member_warns_about_a_loopback_peer_address() {
 }
 
 #[test]
-fn listen_addresses_differ_from_advertised_ones() {
+fn listen_addresses_may_differ_from_advertised_ones() {
     let member_section =
         "[[member]]\nid = 0\npeer = \"192.0.2.1:1\"\nclient = \"192.0.2.1:2\"\nhttp = \"192.0.2.1:3\"\n";
     let [peer, flag_peer] =
@@ -248,7 +248,8 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
     eventually("an idle connection is evicted", || evicted() > 0);
-    // One burst may evict too few, because the newer connections may not have been idle for long enough yet.
+    // One burst of new connections may cause too few evictions, because some of the open connections may not have been
+    // idle for long enough yet.
     eventually("many connections are evicted", || {
         let _burst: Vec<TcpStream> = (0..200).map(open).collect();
         evicted() >= 100
@@ -258,7 +259,7 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     assert!(eviction_lines() < 8, "{}", cluster.log(0));
 }
 
-/// Asserts that the client port answers probes, and refuses native requests at once.
+/// Asserts that the client port answers HTTP health probes, and refuses requests of the native protocol at once.
 fn assert_is_starting(client_address: SocketAddr) {
     assert_eq!((get(client_address, "/livez").0, get(client_address, "/readyz").0), (200, 503));
     assert_eq!(ask_report(client_address, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");

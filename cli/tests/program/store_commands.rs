@@ -1,4 +1,5 @@
-//! Transactions, old revisions, leases, export and import against a real member. `docs/store.md` shows their output.
+//! Tests the commands for transactions, old revisions, leases, export and import against a real member.
+//! `docs/store.md` shows the output of these commands.
 
 use crate::fixture::{Cluster, assert_success, eventually};
 use std::{
@@ -210,12 +211,12 @@ fn an_invalid_export_is_refused_before_anything_is_written() {
         (String::new(), "the file ends after line 0, and is cut off"),
         (truncated, "the file ends after line 3, and is cut off"),
         (valid.replace("\"keys\":3", "\"keys\":4"), "-:5: there should be 4 keys before this line, but there are 3"),
-        (valid.replace("\"b\"", "\"a\""), "-:3: the key does not come after that of the line before"),
+        (valid.replace("\"b\"", "\"a\""), "-:3: the key does not sort after the previous line's key"),
         (valid.replace("\"b\"", "b"), "-:3: expected value at line 1 column 8"),
         (valid.replace("\"value\":\"3\"", "\"value_hex\":\"3\""), "-:4: value_hex is not hexadecimal"),
         (valid.replace("\"value\":\"3\"", "\"value_hex\":\"+3\""), "-:4: value_hex is not hexadecimal"),
-        (valid.replace("ios-export-1", "other"), "-:1: the first line of an export has"),
-        (valid.clone() + &valid, "-:6: the line before this one is the last of an export"),
+        (valid.replace("ios-export-1", "other"), "-:1: the first line of an export must have"),
+        (valid.clone() + &valid, "-:6: the file continues after the end of the export"),
         (valid.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
     ] {
         let output = ios_with_stdin(&cluster, &["import", "-"], export.as_bytes());
@@ -249,7 +250,7 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
 #[test]
 #[cfg(target_os = "linux")]
 fn an_idle_member_returns_the_memory_of_a_compacted_history_to_the_system() {
-    // Without snapshots, the history is the only memory that becomes free.
+    // Without snapshots, the compacted history is the only memory that is freed.
     let mut cluster = Cluster::prepare(1, "[node]\nsnapshot_growth = 0");
     cluster.start_member_with_setup(0, "export MIMALLOC_PURGE_DELAY=2000");
     cluster.leader();

@@ -1,5 +1,5 @@
-//! Tests of the features that Linux packages need: the readiness notification for systemd, the member id from an
-//! environment variable, and man pages.
+//! Tests of the features that Linux packages need: notifying systemd of readiness, reading the member id from an
+//! environment variable, and generating man pages.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, code_and_text, http::get};
 use std::{fs, os::unix::net::UnixDatagram, process::Command, time::Duration};

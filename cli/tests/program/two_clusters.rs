@@ -17,10 +17,10 @@ use std::{
 
 /// Minimum number of operations that the client in [`write_and_read_back`] performs.
 const OPERATIONS: u32 = 1000;
-/// Number of runs of `ios put` and `ios get`.
+/// Number of runs. Each run is one `ios put` followed by `ios get`.
 const RUNS: u32 = 20;
-/// The faults repeat after this many runs. In each cycle, our cluster briefly loses its quorum twice: first a member
-/// hangs, and then that member restarts.
+/// The faults repeat after this many runs. In each cycle, our cluster briefly loses its quorum twice: first while a
+/// member hangs, and then while that member restarts.
 const FAULT_CYCLE: u32 = 10;
 
 /// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the address of n0.

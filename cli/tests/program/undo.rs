@@ -3,6 +3,7 @@
 use crate::fixture::{Cluster, IOS, clean, code_and_text, http::ask, undo::delete_and_undo_with_a_failover};
 use serde_json::{Value, json};
 
+/// Starts a cluster of one member, and runs each of `lines` as a transaction.
 fn cluster_after(lines: &[&str]) -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
@@ -10,6 +11,7 @@ fn cluster_after(lines: &[&str]) -> Cluster {
     cluster
 }
 
+/// Runs `ios` with the arguments in `line`. Checks its exit code, and that its output contains `part`.
 #[track_caller]
 fn check(cluster: &Cluster, line: &str, expected_code: i32, part: &str) {
     let (code, text) = code_and_text(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
@@ -22,12 +24,12 @@ fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
 }
 
 #[test]
-fn many_keys_come_back_through_a_failover_and_a_compaction() {
+fn undo_restores_many_keys_despite_a_failover_and_a_compaction() {
     delete_and_undo_with_a_failover(12_000, 8);
 }
 
 #[test]
-fn large_values_come_back_through_a_failover_and_a_compaction() {
+fn undo_restores_large_values_despite_a_failover_and_a_compaction() {
     delete_and_undo_with_a_failover(8, 1_500_000);
 }
 
@@ -57,7 +59,7 @@ fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
 }
 
 #[test]
-fn a_deletion_that_outgrows_the_history_says_what_can_be_taken_back() {
+fn a_deletion_too_large_for_the_history_reports_which_part_can_be_undone() {
     let cluster = cluster_after(&[&(0..1001).map(|key| format!("put k{key} v")).collect::<Vec<_>>().join("; ")]);
     cluster.ios(&["cluster", "set", "history_bytes=1000"]);
     check(&cluster, "delete --prefix k", 0, "are compacted; to take back the others: ios undo 4 --prefix=k\n");

@@ -1,4 +1,5 @@
-//! Members whose data directory was deleted, so that they cannot write, or is readable by every user.
+//! Tests of two problems with a member's data directory: it was deleted, so that the member cannot write, or it is
+//! readable by every user.
 
 use crate::fixture::{Cluster, assert_success, doctor::doctor, eventually};
 use rustix::process::Signal;

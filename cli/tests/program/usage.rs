@@ -22,7 +22,7 @@ use std::{
 };
 
 /// Runs a command and parses its JSON output.
-/// The exit code is ignored, because a member may answer too late on a busy machine.
+/// The exit code is ignored, because on a busy machine a member may answer too late, which makes the code non-zero.
 fn ios_json(cluster: &Cluster, command: &str) -> Value {
     serde_json::from_slice(&cluster.command(&[command, "--json", "--timeout=20s"]).output().unwrap().stdout).unwrap()
 }
@@ -71,13 +71,13 @@ fn clients_lists_sessions_and_how_far_each_watch_is_behind() {
     let cluster = Cluster::start(2, "[node]\nthreads = 2\n");
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     (0..7).for_each(|_| _ = store.put("k", "v").unwrap());
-    let (mut stuck, mut synced) = (connect(cluster.client_address(0)), connect(cluster.etcd_address(1)));
+    let (mut stuck, mut caught_up) = (connect(cluster.client_address(0)), connect(cluster.etcd_address(1)));
     let payload = Watch { stale: true, ..Watch::new(Keys::One(b"k")) }.to_bytes();
     let watch = ClientRequest::new(1, Body::Watch { from: Revision(2), credit: 0, payload });
     stuck.write_all(&Encoder::default().encode(&watch).unwrap().concat()).unwrap();
     let body = r#"{"create_request": {"key": "YQ==", "range_end": "eg==", "start_revision": 1}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: cache";
-    write!(synced, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    write!(caught_up, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let address = stuck.local_addr().unwrap().to_string();
     eventually("all are listed", || {
         let all = ios_json(&cluster, "clients");
@@ -129,7 +129,7 @@ fn du_and_the_key_tree_add_up_keys_and_history() {
 }
 
 #[test]
-fn long_keys_take_several_pages() {
+fn du_of_long_keys_takes_several_pages() {
     let cluster = filled(4000, &"p".repeat(1000));
     assert_eq!(post(&cluster, "/v3/ios/du", &json!({}))["more"], true);
     assert!(has_row(&ios_json(&cluster, "du")["prefixes"], json!({"prefix": "pods/", "keys": 4000, "changes": 4000})));

@@ -81,7 +81,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
 }
 
 #[test]
-fn exec_command_runs_at_the_start_and_changes_during_a_run_are_coalesced() {
+fn the_exec_command_runs_at_startup_and_events_that_arrive_while_it_runs_are_coalesced() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "1"]);
     let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";
@@ -123,6 +123,7 @@ fn watch_with_exec_continues_after_compaction() {
     eventually("the command gets the key", || wait_for_lines(&cluster, "runs", 1).contains(&"conf/b".to_owned()));
 }
 
+/// Runs the commands shown in `docs/watching.md`, and compares their output with that page.
 #[test]
 fn watching_page_transcripts_match() {
     let cluster = Cluster::start(1, "");

@@ -14,7 +14,7 @@ use std::{
 
 const PAGE: &str = include_str!("../../../docs/your-own-service.md");
 const EXAMPLE: &str = include_str!("../../../runtime/examples/replicated_counter.rs");
-const SIMULATED: &str = include_str!("../../../sim/engine/examples/counter.rs");
+const BUGGY_EXAMPLE: &str = include_str!("../../../sim/engine/examples/counter.rs");
 /// If this environment variable is set, the test process runs as a member. The variable has one item per line: three
 /// hosts, and then the arguments of the example.
 const MEMBER_VARIABLE: &str = "COUNTER_MEMBER";
@@ -74,6 +74,8 @@ fn the_counter_survives_killed_members() {
     assert_eq!(run(&["get"]), before);
 }
 
+/// The page contains the example program. Its diff shows exactly the lines in which the repaired counter differs from
+/// the simulator's buggy counter.
 #[test]
 fn the_page_shows_the_example_and_its_repair() {
     let (_, program) = EXAMPLE.split_once("/// The settings of a member").unwrap();
@@ -81,10 +83,11 @@ fn the_page_shows_the_example_and_its_repair() {
     assert!(PAGE.contains(program), "copy runtime/examples/replicated_counter.rs into the page");
 
     let diff = pages::lines(PAGE, "diff");
+    // The lines of the service in `file`, except those that the diff marks with `sign`.
     let common_lines = |file: &'static str, sign: char| {
         let service = file.lines().skip_while(|line| !line.starts_with("struct Counter"));
         let service = service.take_while(|line| !line.starts_with("pub fn") && !line.starts_with("/// The settings"));
         service.filter(|line| !diff.contains(&format!("{sign}{line}").as_str())).collect::<Vec<_>>()
     };
-    assert_eq!(common_lines(SIMULATED, '-'), common_lines(EXAMPLE, '+'));
+    assert_eq!(common_lines(BUGGY_EXAMPLE, '-'), common_lines(EXAMPLE, '+'));
 }

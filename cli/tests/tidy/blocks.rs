@@ -5,14 +5,16 @@ use crate::{pages::backticked, tree::Tree};
 
 /// A unit test generates this page from the definition of the command line.
 pub const REFERENCE: &str = "docs/commands.md";
-/// Blocks in these languages hold files or output. Such a block counts as a command if a line starts with `$ `.
+/// Blocks in these languages hold files or output. Such a block contains a command only if a line starts with `$ `.
 const DATA_LANGUAGES: [&str; 5] = ["text", "toml", "ini", "yaml", "json"];
 /// Things that a block may need, but that the test machines lack.
 const NEEDS: [&str; 3] = ["systemd", "a kubelet", "the internet"];
 
-/// The line above each block with a command or a program is one of these comments:
+/// Checks each code block that holds a command or a program. A test *claims* a block if the comment above the block
+/// names the test that runs it. Each block must be claimed, unless the test machines cannot run it. So the line above
+/// the block must be one of these comments:
 /// - `<!-- test: NAME -->`, where NAME is the path of a script, or a test function whose file mentions the page;
-/// - `<!-- needs: WHAT -->`, with one of [`NEEDS`].
+/// - `<!-- needs: WHAT -->`, where WHAT is one of [`NEEDS`].
 pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     let tests = tests(tree);
@@ -33,7 +35,8 @@ pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// For each block with a command or a program, the number of its first line, and the line above it.
+/// For each block that holds a command or a program, returns the block's first line number and the text of the line
+/// above the block.
 fn command_blocks(text: &str) -> Vec<(usize, &str)> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let fences: Vec<usize> = (0..lines.len()).filter(|index| lines[*index].starts_with("```")).collect();
@@ -69,6 +72,7 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
     problems
 }
 
+/// The first subcommand or long option in `command` that the text of the reference page does not list.
 fn unknown_word<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
     let section = |heading: &str| reference.split_once(&format!("# {heading}\n"))?.1.split("\n#").next();
     let words = command.split_whitespace().skip(1).take_while(|word| !["--", "|"].contains(word));

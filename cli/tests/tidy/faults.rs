@@ -1,5 +1,5 @@
-//! Checks the page that lists the Go prototype's faults. Every row must list tests that exist, and every test named
-//! after a fault must be listed.
+//! Checks the page that lists the faults of the Go prototype. Here a fault is a bug, not an injected failure. Every row
+//! must list tests that exist, and every test named after a fault must be listed.
 
 use crate::tree::Tree;
 

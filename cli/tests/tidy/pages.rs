@@ -47,7 +47,7 @@ pub fn anchors(tree: &Tree) -> Vec<String> {
         for (target, anchor) in link_targets(text).filter(|(_, anchor)| !anchor.is_empty()) {
             let linked = if target.is_empty() { page.to_owned() } else { resolve(folder_of(page), target) };
             if tree.files.get(&linked).is_some_and(|text| !heading_anchors(text).any(|heading| heading == anchor)) {
-                problems.push(format!("{page}: links to #{anchor}, which is no heading of {linked}"));
+                problems.push(format!("{page}: links to #{anchor}, which is not a heading of {linked}"));
             }
         }
     }
@@ -86,7 +86,7 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The texts between backticks.
+/// The pieces of `text` that are enclosed in backticks.
 pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }

@@ -43,6 +43,7 @@ fn tidy_tree() -> Tree {
     tree
 }
 
+/// A valid version of the page that lists the faults (bugs) of the Go prototype, with their regression tests.
 fn page_of_faults() -> String {
     let row = |number| {
         let extra_test = if number == 2 { ", `sim/src/f.rs::f02_it_stays_away`" } else { "" };
@@ -70,7 +71,7 @@ fn every_rule_fires() {
     let long = format!("//! {}\n", "x".repeat(117));
     let half_done = concat!("//! Half done.\nfn f() {\n    to", "do!()\n}\n");
     let skipped = concat!("//! Skipped.\n#[test]\n#[ign", "ore = \"slow\"]\nfn f() {}\n");
-    let own_version = manifest("sim", &["iosdb-core"]).replace("iosdb-core.workspace = true", "iosdb-core = \"1\"");
+    let versioned = manifest("sim", &["iosdb-core"]).replace("iosdb-core.workspace = true", "iosdb-core = \"1\"");
     let long_after_raw_string = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
     let page = page_of_faults();
     let page_with = |original: &str, replacement: &str| page.replacen(original, replacement, 1);
@@ -103,7 +104,7 @@ fn every_rule_fires() {
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
         (rules::manifests, "sim/Cargo.toml", &manifest("sim", &[]).replace("rust-", ""), "workspace's rust-version"),
         (rules::manifests, "core/Cargo.toml", &CORE_MANIFEST.replace("description", "a"), "without a description"),
-        (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
+        (rules::manifests, "sim/Cargo.toml", &versioned, "iosdb-core is not taken from the workspace"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
         (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
@@ -139,6 +140,8 @@ fn every_rule_fires() {
     }
 }
 
+/// A *claim* is the HTML comment above a code block that names the test which runs the block, or says what the block
+/// needs in order to run.
 #[test]
 fn a_block_needs_a_valid_claim() {
     let block = |claim: &str| format!("<!-- {claim} -->\n```text\n$ ls\n```\n");

@@ -1,4 +1,4 @@
-//! The rules for code. Each returns one sentence for each violation.
+//! The rules for code. Each rule returns one sentence for each violation.
 
 use crate::{
     blocks::{claimed_blocks, mentioned_commands},
@@ -43,7 +43,8 @@ pub fn headers(tree: &Tree) -> Vec<String> {
     headerless.map(|(path, _)| format!("{path}: does not begin with a `//!` header that says what it is for")).collect()
 }
 
-/// How many doc comments in the repository may have only one or two words. Most such comments just repeat the name.
+/// The maximum number of doc comments of only one or two words in the whole repository. Most such comments just repeat
+/// the name.
 pub const TERSE_COMMENTS_MAX: usize = 10;
 
 /// Doc comments carry information, such as a unit, a bound or a reason. The rule covers the help texts of options too.
@@ -205,7 +206,7 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
             dependencies(&manifest).filter(|(used, spec)| spec.get("workspace").is_none() && !is_exempt(used));
         for (dependency, _) in not_inherited {
             problems.push(format!(
-                "{name}: {dependency} is not taken from the workspace, which documents why each is needed"
+                "{name}: {dependency} is not taken from the workspace, which documents why each dependency is needed"
             ));
         }
     }
@@ -216,7 +217,7 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
 pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
-    // The page leaves out test dependencies, and dependencies that are implied by others.
+    // ARCHITECTURE.md leaves out test dependencies, and dependencies that are implied by others.
     let direct = |package: &str| -> BTreeSet<&str> {
         let manifest = members.iter().find(|(name, _)| name == package).map(|(_, manifest)| manifest);
         let table = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
@@ -292,7 +293,8 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
 
 /// The CI script `.ci/run` must run the commands of the README, with two exceptions:
 /// - `ios dev` runs until it is stopped, so it has its own test.
-/// - CI may pass different arguments to the benchmark that compares Ios with other systems.
+/// - CI may pass different arguments to a program other than `cargo`, such as the benchmark that compares Ios with
+///   other systems.
 pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);

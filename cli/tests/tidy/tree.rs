@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fs, path::Path};
 /// The text of each file, keyed by its `/`-separated path relative to the root.
 #[derive(Clone, Default)]
 pub struct Tree {
-    /// Code, pages, manifests, scripts, scenarios and the CI script are stored with their text. All other files are
-    /// stored as empty strings.
+    /// Rust, Markdown and TOML files, scenarios, `.txt` files (such as golden scripts) and `.ci/run` are stored with
+    /// their text. All other files are stored as empty strings.
     pub files: BTreeMap<String, String>,
 }
 

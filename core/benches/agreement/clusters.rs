@@ -1,4 +1,4 @@
-//! Clusters in one thread, with disks and a network that cost nothing, so that only the core is measured.
+//! Clusters that run in one thread. Their disks and their network take no time, so that only the core is measured.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -66,6 +66,7 @@ impl BenchReplica {
 /// Three replicas that agree on batches without executing them.
 pub struct ReplicaCluster {
     members: Vec<BenchReplica>,
+    /// An empty buffer that is swapped with a member's outputs, so that delivering them allocates nothing.
     spare_outputs: Vec<Output>,
     now: Time,
     leader: usize,
@@ -201,7 +202,8 @@ impl NodeCluster {
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
-        // `run` ends the leader's turns with `Input::Wake`. Followers need none, because they have no disk to sync.
+        // `run` sends the leader an `Input::Wake` after each batch of requests. Followers need no `Input::Wake`,
+        // because they have no disk to sync.
         cluster.defers_end_of_turn = true;
         Self { cluster, session }
     }

@@ -30,9 +30,9 @@ const RETRY_AFTER_MAX: Span = Span::secs(5);
 /// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
 const NO_LEADER_DOUBLINGS: u32 = 3;
 
-/// After [`NO_LEADER_DOUBLINGS`], the backoff stays constant for this many refusals, which take about 400 ms by
-/// default. Then it doubles again: if it stayed constant, clients would keep flooding a cluster that might have no
-/// leader for hours.
+/// After [`NO_LEADER_DOUBLINGS`] doublings, the backoff stays constant for this many refusals, which take about 400 ms
+/// by default. Then the backoff resumes doubling, so that clients do not keep flooding a cluster that has no leader for
+/// hours.
 const NO_LEADER_PLATEAU_REFUSALS: u32 = 12;
 
 impl Client {
@@ -112,10 +112,10 @@ impl Client {
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
             ClientResponse::Events { tag, from, next, payload } => {
-                self.events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
+                self.handle_watch_events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
             }
             ClientResponse::Refused { request: RequestKey::Tag(tag), ref refusal }
-                if self.watch_refused(turn, (endpoint, connection), Tag(tag), refusal) => {}
+                if self.handle_watch_refusal(turn, (endpoint, connection), Tag(tag), refusal) => {}
             ClientResponse::Refused { request, refusal } => {
                 self.handle_refusal(turn, (endpoint, connection), request, refusal)
             }
@@ -161,8 +161,8 @@ impl Client {
         self.session.iter_mut().filter(|_| is_pending).for_each(Session::mark_throttled);
     }
 
-    /// Handles a member's answer to `Members`. If the member is not known to belong to the client's cluster, the client
-    /// disconnects and ignores the reported addresses.
+    /// Handles a member's answer to `Members`. Unless the answer confirms that the member belongs to the client's
+    /// cluster, the client disconnects and ignores the reported addresses.
     fn handle_members(
         &mut self,
         turn: &mut Turn,
@@ -217,8 +217,8 @@ impl Client {
             RequestKey::Write(id, sequence) => {
                 self.session.as_ref().filter(|s| s.id() == id)?.pending_operation(sequence)
             }
-            // Ignores forged answers: the answer to a write is never keyed by tag, and an unsent request cannot have
-            // an answer.
+            // A genuine answer to a write is never keyed by tag, and an unsent request has no answer. Such answers must
+            // be forged, so they are ignored.
             RequestKey::Tag(tag) => {
                 let operation = self.operations.get(Tag(tag))?;
                 let was_sent = operation.first_sent_at.is_some() && !operation.is_write();
@@ -232,7 +232,7 @@ impl Client {
     }
 
     fn handle_success(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, outcome: Outcome) {
-        self.record_result(turn, source, tag);
+        self.record_success(turn, source, tag);
         self.record_activity(tag);
         self.retry_budget.add_token();
         let is_write = self.operations.get_mut(tag).is_write();
@@ -256,7 +256,7 @@ impl Client {
 
     /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's
     /// latency is sampled too.
-    fn record_result(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
+    fn record_success(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
             Phase::Open(attempt) if (attempt.endpoint, attempt.connection) == (endpoint, connection) => {
                 Some(turn.now.since(attempt.sent_at))
@@ -283,7 +283,7 @@ impl Client {
             turn.ignore(IgnoredAnswer::Unasked);
             return;
         }
-        self.record_result(turn, source, tag);
+        self.record_success(turn, source, tag);
         self.lost_session_requests = 0;
         let sent_at = self.end_session_request().expect("an answered session request was sent");
         self.session = Some(Session::new(id, ttl, sent_at, turn.now));
@@ -294,7 +294,7 @@ impl Client {
         let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
         if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
             self.lost_session_requests = 0;
-            self.record_result(turn, source, tag);
+            self.record_success(turn, source, tag);
         }
         match pending {
             Some(SessionRequest::KeepAlive) => {
@@ -406,7 +406,8 @@ impl Client {
 
     /// Delays an operation that an overloaded node has refused. The delay is `retry_after`, plus a jitter of up to
     /// `retry_after`, plus `backoff`. If the time until the operation's deadline is at most twice that delay, the
-    /// operation ends instead.
+    /// operation ends instead. A write without a lost attempt gives up its sequence number, so that it does not hold up
+    /// other writes while it waits.
     fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
@@ -548,7 +549,7 @@ impl Client {
         self.switch_endpoint(turn, endpoint, None);
     }
 
-    /// Closes each connection that has carried requests but has delivered no answer within the timeout.
+    /// Closes each connection that has waited for an answer for longer than its timeout.
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.find_silent(turn.now) {
             turn.note(ClientNote::TimedOut { endpoint });
@@ -558,8 +559,9 @@ impl Client {
         }
     }
 
-    /// Closes connections that were made to the leader's address but reached another member. Otherwise a watch could
-    /// keep such a connection open forever.
+    /// Closes connections that were made to the leader's reported address but reached another member. The leader may
+    /// have taken over that address since, and only a new connection would reach the leader. A watch could otherwise
+    /// keep the old connection open forever.
     pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.take_misleading() {
             turn.out.push(ClientOutput::Disconnect { endpoint });

@@ -1,27 +1,28 @@
-//! Identifies the client's cluster from the answers at the *given* endpoints: those that the user supplied.
+//! Identifies the client's cluster from the answers of the *given* endpoints, which are those that the user supplied.
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
-//! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is
-//! sent until the member confirms that it belongs to the client's cluster. Once a cluster is chosen, the client never
-//! switches to another.
+//! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other
+//! request is sent until the member confirms that it belongs to the client's cluster. Once a cluster is chosen, the
+//! client never switches to another.
 //!
 //! # The rules
 //! A cluster *accounts for* a given endpoint if the cluster answers there, or lists exactly this address for one of its
 //! members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an
 //! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
 //! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
-//! 2. Otherwise, a cluster is chosen if it answers at more than half of the given endpoints, and a *quorum* of it
-//!    answers. Here, a quorum means enough members to commit a write, and at least two. This rule helps a client whose
-//!    given addresses differ from those that the cluster lists: that client need not wait for a member that hangs.
+//! 2. Otherwise, a cluster is chosen if it answers at more than half of the given endpoints, and a *quorum* of its
+//!    members answers. Here, a quorum means enough members to commit a write, and at least two. This rule helps a
+//!    client whose given addresses differ from those that the cluster lists: that client need not wait for a member
+//!    that hangs.
 //! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
 //!    A cluster is then *plausible* if the endpoints that it does not account for could all be members that are down:
 //!    those endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if a
-//!    quorum of it answers. The plausible cluster that accounts for the most endpoints is chosen. In a tie, no cluster
-//!    is chosen.
+//!    quorum of its members answers. The plausible cluster that accounts for the most endpoints is chosen. In a tie, no
+//!    cluster is chosen.
 //!
-//! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
-//! because that cluster tolerates no failure. If only one cluster answers, and a quorum of it does, then it is chosen
-//! whatever addresses it lists for its members.
+//! For example, suppose that three endpoints are given: two are down, and a foreign cluster with one member answers at
+//! the third. That cluster is not chosen, because it tolerates no failure. In contrast, if a quorum of one cluster
+//! answers and no other cluster does, then that cluster is chosen, whatever addresses it lists for its members.
 
 use crate::{
     ids::{ClusterId, NodeId},
@@ -149,7 +150,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Records that no member has answered at this address. If one has answered there before, that answer is kept.
+    /// Records that no member has answered at this address. If a member has answered there before, that answer is kept.
     pub fn record_silence(&mut self, address: &str) {
         if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
             self.record_and_decide(address, Response::Silent);
@@ -161,7 +162,7 @@ impl ClusterChoice {
         self.given.iter().any(|given| matches!(given.response, Response::Unasked))
     }
 
-    /// A given endpoint at which the chosen cluster has answered. Returned once, when the cluster is chosen.
+    /// A given endpoint at which the chosen cluster has answered. Only the first call after the choice returns it.
     pub(super) fn take_chosen_address(&mut self) -> Option<String> {
         self.chosen_address.take()
     }
@@ -240,7 +241,7 @@ impl ClusterChoice {
             return (!foreign_endpoints.is_empty()).then(|| {
                 format!(
                     "no member of cluster {chosen} answered in time; {}: a client stays with its first cluster until \
-                     it is started anew",
+                     it is restarted",
                     foreign_endpoints.join(", ")
                 )
             });
@@ -249,13 +250,13 @@ impl ClusterChoice {
         let responses = responses.join("; ");
         if self.given.iter().any(|given| matches!(given.response, Response::Member { .. })) {
             return Some(format!(
-                "the endpoints are not known to be of one cluster: {responses}. Name endpoints of one cluster only, or \
+                "the endpoints may belong to different clusters: {responses}. Name endpoints of one cluster only, or \
                  start the members that do not answer"
             ));
         }
         let awaits_bootstrap = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
         awaits_bootstrap
-            .then(|| format!("the cluster is not bootstrapped yet, which needs all of its members: {responses}"))
+            .then(|| format!("the cluster is not bootstrapped yet, and bootstrap needs all members: {responses}"))
     }
 }
 

@@ -115,15 +115,15 @@ pub enum ClientOutput {
     /// Send a request on the current connection, at most once.
     Send { endpoint: EndpointId, request: ClientRequest },
     /// Use this address for the endpoint from now on. The endpoint is either new, with the next unused id, or a known
-    /// one whose member has moved. The address comes from a node, and might not lead to a member. It is
-    /// short and printable: see [`crate::message::is_address`].
+    /// one whose member has moved. A node has reported the address, and there is no guarantee that a member listens
+    /// there. The client has only checked that the address is short and printable: see [`crate::message::is_address`].
     Learned { endpoint: EndpointId, address: String },
     /// An operation has ended.
     Complete { operation: OperationId, outcome: Outcome },
     /// Events of a watch, in order. All events of one revision are in one output.
     Events {
         watch: WatchId,
-        /// The application has every event before this revision.
+        /// The revision at which the watch continues. Every event before this revision has now been delivered.
         next: Revision,
         /// The events, as the service encodes them. If empty, this output only reports progress.
         payload: Bytes,
@@ -258,8 +258,8 @@ pub enum ClientNote {
     Suggested { endpoint: EndpointId },
     /// A session is open.
     Registered { session: SessionId },
-    /// The client has stopped using a session. Either the session has expired, or its last answer is so old that the
-    /// session might expire during a write.
+    /// The client has stopped using a session. Either the session has expired, or the cluster last answered in it so
+    /// long ago that the session might expire during a write.
     GaveUpSession {
         session: SessionId,
         /// Whether a node reported that the session has expired.
@@ -276,7 +276,7 @@ pub enum IgnoredAnswer {
     NotConnected,
     /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
     Unasked,
-    /// The answer refuses an attempt that the client has already abandoned, so it settles nothing.
+    /// The answer refuses an attempt that the client has already abandoned, so it does not decide the outcome.
     AbandonedAttempt,
     /// The address of a member is invalid, or the client already has the maximum number of addresses.
     BadAddress,
@@ -335,8 +335,8 @@ impl Default for ClientOptions {
     }
 }
 
-/// The cluster's limit for the requests of one session, counted from the last request whose reply the client has
-/// acknowledged.
+/// The cluster's limit on the writes in flight in one session. The sequence number of a write may be at most this far
+/// above the last sequence number whose reply the client has acknowledged.
 pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {
@@ -353,7 +353,7 @@ impl ClientOptions {
             (
                 "keep_alive_percent",
                 (1..=50).contains(&self.keep_alive_percent),
-                "must be from 1 to 50, or an idle session is given up before it is kept alive",
+                "must be from 1 to 50; otherwise the client gives up an idle session before it sends a keep-alive",
             ),
         ];
         match rules.into_iter().find(|(_, is_valid, _)| !is_valid) {

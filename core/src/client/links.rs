@@ -67,15 +67,14 @@ struct Link {
     node: Option<NodeId>,
     /// The member that has this address according to the latest report. A different member may have answered there.
     reported_node: Option<NodeId>,
-    /// Whether the connection leads to a member other than the leader, although this is the leader's only known
-    /// address.
+    /// Whether this is the leader's only known address, but the open connection to it leads to another member.
     is_misleading: bool,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the client sent its first request since the last answer arrived. This time is kept after the operation
-    /// ends. Otherwise, operations with deadlines shorter than `timeout` would never reveal a dead endpoint.
+    /// When the client sent the first request that followed the endpoint's last answer. This time is kept after the
+    /// operation ends. Otherwise, operations with deadlines below `timeout` would never reveal a dead endpoint.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
@@ -108,7 +107,7 @@ pub(super) enum LearnResult {
     New(EndpointId),
     /// An endpoint with that address exists.
     Known,
-    /// There are too many endpoints.
+    /// The address was ignored, because there are already [`LEARNED_ENDPOINTS_MAX`] learned endpoints.
     TooMany,
 }
 
@@ -194,8 +193,8 @@ impl Links {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// Finds an endpoint that has the leader's reported address but is connected to another member, and clears its
-    /// `is_misleading`. The caller must reopen the connection, because the leader may have taken over that address.
+    /// Finds an endpoint that has the leader's reported address but is connected to another member, and clears the
+    /// endpoint's `is_misleading` flag. The caller must reconnect, because the leader may have taken over that address.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
         let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
         self.links.iter_mut().position(is_misleading).map(EndpointId)
@@ -268,15 +267,15 @@ impl Links {
         is_due.then_some(connection)
     }
 
-    /// Records which members a node has reported.
+    /// Marks each learned endpoint as listed or unlisted. `is_listed` says whether a member is in the latest report.
     pub fn record_listed_members(&mut self, is_listed: impl Fn(NodeId) -> bool) {
         for link in &mut self.links {
             link.is_unlisted = link.learned_node.is_some_and(|node| !is_listed(node));
         }
     }
 
-    /// Learns the address of a member from another node. If some member has already identified itself at that address,
-    /// that identification takes precedence over the report.
+    /// Records a report that `node` has `address`. If some member has already identified itself at that address, that
+    /// identification takes precedence over the report.
     pub fn learn(&mut self, node: NodeId, address: &str) -> LearnResult {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
@@ -332,8 +331,8 @@ impl Links {
         *timeout = timeout.times(2).min(timeout_max);
     }
 
-    /// Records that an attempt sent at `sent_at` has timed out. Concurrent attempts double the timeout only once,
-    /// because the new timeout has not been tried on any of them.
+    /// Records that an attempt sent at `sent_at` has timed out. Several concurrent attempts that time out double the
+    /// timeout only once, because all of them were sent with the old timeout.
     pub fn record_timeout(&mut self, endpoint: EndpointId, sent_at: Time, now: Time) {
         if sent_at >= self.links[endpoint.0].timed_out_at {
             self.links[endpoint.0].timed_out_at = now;
@@ -384,7 +383,7 @@ impl Links {
     pub fn advance(&mut self) {
         let count = self.links.len();
         let mut ring = (1..=count).map(|offset| (self.ring_position.0 + offset) % count);
-        let next = ring.find(|position| *position != self.current.0 && !self.is_redundant(*position));
+        let next = ring.find(|position| *position != self.current.0 && !self.is_skipped(*position));
         // If there is no other endpoint, stay at the current one.
         let next = next.map_or(self.current, EndpointId);
         self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring_position.0));
@@ -395,7 +394,7 @@ impl Links {
 
     /// Whether the ring skips the endpoint in this lap. It skips only learned endpoints: those whose member seems to be
     /// gone, and those whose member is also reachable at an endpoint that the user gave.
-    fn is_redundant(&self, position: usize) -> bool {
+    fn is_skipped(&self, position: usize) -> bool {
         let link = &self.links[position];
         let given_links = &self.links[..self.given_count];
         let is_duplicate = || given_links.iter().any(|given| given.node == link.node && !given.is_unreachable);
@@ -421,6 +420,7 @@ mod tests {
         Links::new(addresses, EndpointId(0), Span::secs(1), Time::ZERO)
     }
 
+    /// Advances `steps` times in the ring, and returns the visited endpoints.
     fn walk(links: &mut Links, steps: usize) -> Vec<usize> {
         let mut step = || {
             links.advance();
@@ -436,7 +436,8 @@ mod tests {
         for node in 0..3 {
             links.learn(NodeId(node), &format!("b{node}"));
         }
-        // e2 to e4 are reported to be n0 to n2, and n1 answers at e1.
+        // The learned endpoints 2, 3 and 4 belong to n0, n1 and n2. The ring skips endpoint 3, because n1 also answers
+        // at the given endpoint 1.
         assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
         // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
         links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });

@@ -3,16 +3,17 @@
 //! A [`Client`] processes one input at a time and returns the actions to perform, like [`crate::Node`]. It has no
 //! socket and no clock, so the simulator and the real client run the same code. Many operations share one client. All
 //! of them use its *current* endpoint: a redirect or a timeout moves all operations to another endpoint. The address of
-//! one member is enough to start with: on each new connection, the client first asks for the member's id and cluster,
-//! and for all addresses. No other request is sent until the member confirms that it belongs to the expected
-//! cluster. [`ClusterChoice`] decides which cluster that is.
+//! one member is enough to start with: on each new connection, the client first asks for the member's id, the id of its
+//! cluster, and the addresses of all members. No other request is sent until the member confirms that it belongs to the
+//! expected cluster. [`ClusterChoice`] decides which cluster that is.
 //!
 //! # Outcomes
-//! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
-//! by a refusal which proves that it will never be executed ([`Refusal::rules_out_execution`]). It is *lost* by any
-//! other failure: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
-//! attempt may still be executed at any later time. So once an operation has lost an attempt, only a successful answer
-//! can make its outcome known. The table shows the outcome of a write, by the event and by the state of its attempts.
+//! An *attempt* is one request on one connection. An attempt is *open* until it is answered on that connection. It is
+//! *settled* if a refusal proves that the attempt will never be executed ([`Refusal::rules_out_execution`]). It is
+//! *lost* if it fails in any other way: it times out, its connection breaks, or the leader is deposed with the request
+//! in its log. A lost attempt may still be executed at any later time. So once an operation has lost an attempt, only a
+//! successful answer can make its outcome known. The table shows the outcome of a write. Each row is an answer or
+//! another event, and each column is a state of the write's attempts.
 //!
 //! | event                          | all attempts settled, or none | an attempt is open | an attempt was lost      |
 //! | ------------------------------ | ----------------------------- | ------------------ | ------------------------ |
@@ -28,23 +29,28 @@
 //! tag. That is safe because a tag is used for one read only, and all attempts with that tag were sent after the read
 //! was submitted. An answer that matches no request is ignored and reported as a trace event.
 //!
-//! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the node that
-//! gets the next attempt, just before that attempt. That node might also have lost contact with the leader, without
-//! having started an election. The suggestion is not an attempt, and nothing waits for its answer. However many
-//! operations fail, suggestions are sent one at a time, at least `backoff_max` apart.
+//! After `suggest_election_after` failed attempts of one operation, the client suggests an election. It sends the
+//! suggestion just before the next attempt, and to the same node. The reason is that this node might have lost contact
+//! with the leader too, but not have started an election yet. The suggestion is not an attempt, and nothing waits for
+//! its answer. No matter how many operations fail, suggestions are sent one at a time, at least `backoff_max` apart.
 //!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
 //! on the request (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write
-//! carries its remaining time, and an overloaded node refuses it with a retry delay. The client waits for that delay
-//! plus jitter, and retries within a [budget](retry_budget). If too little time would be left after the delay, the
-//! operation ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases
-//! its sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write
-//! waits. A write with a lost attempt keeps its number, and the mark cannot pass that number. So the other writes may
-//! run out of numbers. In that case the waiting write is retried as soon as another write succeeds. Lease refreshes are
-//! *urgent*: they have priority over other writes, and have [reserved sequence numbers](sending).
+//! carries the time that remains until its deadline. A node that is too overloaded to execute the write in that time
+//! refuses the write, and names a retry delay. The client waits for that delay plus jitter, and retries within a
+//! [budget](retry_budget). If too little time would be left after the delay, the operation ends at once, so that no
+//! attempt is open at its deadline.
 //!
-//! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. That mode needs a phase 1
+//! The session's `acked` mark is the sequence number up to which the client needs no more replies. New writes may use
+//! only a limited range of numbers above that mark. If a write is refused for overload and has no lost attempt, it
+//! gives up its sequence number, as a *not done* write does. So the mark can advance while the write waits for its
+//! retry. A write with a lost attempt keeps its number, and the mark cannot pass that number. So the other writes may
+//! run out of numbers. In that case the write that holds back the mark is retried as soon as another write succeeds.
+//! Writes that refresh a lease are *urgent*: they have priority over other writes, and have [reserved sequence
+//! numbers](sending).
+//!
+//! A read with `ReadMode::Participant` is a quorum read only in its first attempt. A quorum read needs a phase 1
 //! quorum, which might stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a
 //! leader read, which gives the same guarantee.
 //!
@@ -61,12 +67,12 @@
 //!   arrives before the mark passes its sequence number, it is executed once, which the outcome *unknown* allows. If it
 //!   arrives later, it is answered `Stale` without execution. It is never executed twice: the session table drops a
 //!   reply only when the mark has passed the reply's sequence number.
-//! - The mark also bounds the session table: a sequence number is used only within `in_flight_max` of the mark, so a
-//!   session never has more than `in_flight_max` replies.
+//! - The mark also bounds the session table: a sequence number is at most `in_flight_max` above the mark, so a session
+//!   never has more than `in_flight_max` replies.
 //! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
-//!   old number is never sent again. The client abandons a session that has had no answer for three quarters of its
-//!   lifetime, so that the session cannot expire during a new write. If a registration counts as lost but did create a
-//!   session, that session expires unused.
+//!   old number is never sent again. If the client has had no answer in a session for three quarters of the session's
+//!   time to live, it abandons the session. Otherwise the session could expire during a new write. If a registration
+//!   counts as lost but did create a session, that session expires unused.
 //!
 //! # What the client deliberately does not do
 //! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
@@ -125,14 +131,14 @@ pub struct Client {
     watches: Watches,
     session: Option<Session>,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. It is counted here because each retry is a new
-    /// request, whose own count of attempts starts again.
+    /// Number of consecutive session requests whose attempt was lost. A request cannot keep this count itself, because
+    /// each retry of a session request is a new request.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether a lease refresh was ever submitted. From then on some sequence numbers are reserved for refreshes.
     has_refreshed_lease: bool,
     close_stage: CloseStage,
-    /// When an election was last suggested to a node, and on which connection.
+    /// When an election was last suggested to a node, and the tag of the connection that carried the suggestion.
     last_suggestion: Option<(Time, Tag)>,
     /// The tag that was handed out last.
     last_tag: Tag,
@@ -322,7 +328,7 @@ impl Client {
     }
 
     /// Completes an operation, and marks its sequence number, if any, as finished. The module documentation explains
-    /// why that is safe.
+    /// why the `acked` mark may then pass that number.
     fn complete(&mut self, turn: &mut Turn, tag: Tag, outcome: Outcome) {
         let (operation, sequence) = match self.operations.get_mut(tag).kind {
             OperationKind::Read { operation, .. } => (operation, None),

@@ -18,8 +18,8 @@ pub(super) struct Tag(pub u64);
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub kind: OperationKind,
-    /// When the first attempt was sent. An answer proves only that the cluster received the request at some point
-    /// after this time.
+    /// When the first attempt was sent. An answer may belong to any attempt, so it proves only that the cluster
+    /// received the request at some point after this time.
     pub first_sent_at: Option<Time>,
     /// Number of attempts sent.
     pub attempts: u32,
@@ -46,7 +46,7 @@ pub(super) enum OperationKind {
         operation: OperationId,
         caller: Caller,
         payload: Bytes,
-        /// The write's sequence number in the current session. It is assigned for the first attempt.
+        /// The write's sequence number in the current session. It is assigned before the first attempt is sent.
         sequence: Option<Sequence>,
         /// Whether the outcome of some attempt is unknown. If so, the write can only end as `Done` or `Unknown`.
         has_lost_attempt: bool,
@@ -94,7 +94,8 @@ pub(super) struct Attempt {
 pub(super) enum Inquiry {
     /// The inquiry will be sent at this time.
     Due(Time),
-    /// The inquiry is not answered yet. It follows the request on the connection, so both may still be in transit.
+    /// The inquiry is sent but not answered yet. It travels behind the request on the same connection, so both may
+    /// still be in transit.
     Sent,
     /// The node answered that the request is not a pending write.
     NotPending,
@@ -141,7 +142,8 @@ impl Operation {
         matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether an attempt is open on this connection. Only then does an answer from there belong to the open attempt.
+    /// Whether an attempt is open on this connection. An answer from any other connection does not belong to the open
+    /// attempt.
     pub fn is_open_on(&self, endpoint: EndpointId, connection: Tag) -> bool {
         matches!(self.phase, Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection))
     }
@@ -163,7 +165,7 @@ impl Operation {
         (self.phase, self.deadline.min(end), !self.is_urgent())
     }
 
-    /// Records that an attempt is sent.
+    /// Records that an attempt is sent. A quorum read is tried only once: its later attempts are leader reads.
     pub fn begin_attempt(&mut self, attempt: Attempt) {
         self.phase = Phase::Open(attempt);
         self.first_sent_at.get_or_insert(attempt.sent_at);
@@ -186,7 +188,7 @@ impl Operation {
     }
 }
 
-/// The table is compacted once its free slots outnumber the outstanding operations by more than this.
+/// `Operations::table` is compacted once its free slots outnumber the outstanding operations by more than this.
 const FREE_SLOTS_MAX: usize = 64;
 
 /// All outstanding operations, by tag. Tags ascend in the order of submission.

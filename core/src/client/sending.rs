@@ -1,4 +1,5 @@
-//! The client's sending side: starts session requests, opens connections, and sends the requests that are ready.
+//! The client's sending side. It opens connections, sends the requests that are ready, and starts *session requests*,
+//! which register the session, keep it alive, or close it.
 
 use super::{
     Client, ClientNote, ClientOutput, CloseStage, Turn,
@@ -47,8 +48,8 @@ impl Client {
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // Keep waiting for a registration that was sent. Even if no write needs the session now, a later write
-            // will need it.
+            // If a registration has already been sent, keep waiting for its answer. Even if no write needs the session
+            // now, a later write will need it.
             let is_registering =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
             let needs_session =
@@ -65,8 +66,9 @@ impl Client {
         }
     }
 
-    /// When to send a keep-alive. `None` while writes are pending, because writes also renew the session. A throttled
-    /// session is an exception: overload may delay its writes for too long, so it still gets keep-alives.
+    /// When to send a keep-alive. `None` while writes are pending, because writes also renew the session. The exception
+    /// is a throttled session, which means that an overloaded node has refused or queued one of its writes. The writes
+    /// of such a session may be delayed for too long, so the client still sends keep-alives.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
@@ -85,8 +87,8 @@ impl Client {
         }
     }
 
-    /// Connects to the current endpoint if any operation waits for it, and abandons a connection attempt that takes too
-    /// long.
+    /// Abandons a connection attempt that takes too long. Connects to the current endpoint if an operation or a watch
+    /// needs a connection.
     pub(super) fn update_links(&mut self, turn: &mut Turn) {
         let endpoint = self.links.current();
         if let LinkState::Connecting { until } = self.links.state(endpoint)
@@ -106,14 +108,16 @@ impl Client {
     pub(super) fn send_ready(&mut self, turn: &mut Turn) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
+        // The values of `until` and `inquiry` are placeholders, which `extended` replaces.
         let attempt = Attempt { endpoint, connection, sent_at: turn.now, until: turn.now, inquiry: Inquiry::Sent };
         let attempt = attempt.extended(turn.now, self.links.timeout(endpoint));
         let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
         let mut last_visited = Tag(0);
         while let Some(tag) = self.operations.ready_after(last_visited) {
             last_visited = tag;
-            // If the session may have expired, hold back a write that is known not to have been executed. If it were
-            // sent, the answer `Expired` would make its outcome unknown.
+            // Send the operation if the session is usable, if the operation is not a write, or if the write's outcome
+            // is already unknown (it has a "lost" attempt). Any other write is known not to have been executed, and is
+            // held back: if it were sent, the answer `Expired` would make its outcome unknown.
             let operation = self.operations.get_mut(tag);
             if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
                 self.send(turn, tag, attempt);
@@ -133,18 +137,20 @@ impl Client {
         }
     }
 
-    /// The number of sequence numbers above `acked` that writes other than lease refreshes may use.
+    /// How many sequence numbers ordinary writes may use, counted from the last one that the client has acknowledged
+    /// (`acked`). Every write is ordinary, except for a lease refresh, which is urgent.
     pub(super) fn ordinary_in_flight_max(&self) -> usize {
         let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
         self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved)
     }
 
-    /// Whether the last suggestion of an election was sent on this connection.
+    /// Whether the client's latest suggestion to hold an election ([`Body::Suggest`]) was sent on this connection.
     pub(super) fn has_suggested_on(&self, connection: Tag) -> bool {
         self.last_suggestion.is_some_and(|(_, suggested_on)| suggested_on == connection)
     }
 
-    /// Suggests an election to the node that is about to get `attempt`, if this operation has failed often enough.
+    /// If the operation `tag` has failed often enough, the leader may be dead. The client then suggests an election to
+    /// the node that is about to get `attempt`.
     fn suggest_election_if_due(&mut self, turn: &mut Turn, tag: Tag, attempt: &Attempt) {
         let operation = self.operations.get(tag).expect("only an outstanding operation is sent");
         let failures = match operation.kind {

@@ -1,4 +1,5 @@
-//! The client's view of its session: sequence numbers, the `acked` mark, and when the session was last active.
+//! The client's view of its session: sequence numbers, the highest number up to which all are finished (`acked`),
+//! and when the session was last active.
 
 use super::{interface::IN_FLIGHT_LIMIT, operations::Tag};
 use crate::{
@@ -26,8 +27,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Creates a session that was requested at `sent_at` and opened at `now`. It expires after `ttl` without a
-    /// request. The last activity is taken to be `sent_at`, but no earlier than half of `ttl` before `now`. So the
+    /// Creates a session that was requested at `sent_at` and opened at `now`. The session expires if `ttl` passes
+    /// without a request. The last activity is taken to be `sent_at` or `now - ttl / 2`, whichever is later. So the
     /// client can use the session for a while even if the answer was slow. Otherwise a client with a slow connection
     /// could never write.
     pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
@@ -156,8 +157,8 @@ mod tests {
                 let choice = digits % pending.len() as u64;
                 digits /= pending.len() as u64;
                 session.finish(Sequence(pending.remove(choice as usize)));
-                let mark = pending.iter().min().map_or(5, |first| first - 1);
-                assert_eq!(session.acked(), Sequence(mark), "order {order}, pending {pending:?}");
+                let expected = pending.iter().min().map_or(5, |first| first - 1);
+                assert_eq!(session.acked(), Sequence(expected), "order {order}, pending {pending:?}");
             }
         }
     }

@@ -4,9 +4,9 @@ use alloc::collections::VecDeque;
 
 /// Distinct values in ascending order.
 ///
-/// The client issues tags in ascending order. Its attempts time out in the order in which they were sent, and most
-/// attempts are answered in that order too. So nearly every change is at one end of the deque and costs almost nothing.
-/// Any other change moves at most half of the values.
+/// The client gives its requests ascending ids (*tags*). Its attempts to send a request time out in the order in which
+/// they were made, and most attempts are answered in that order too. So nearly every insertion or removal is at one end
+/// of the deque, and costs almost nothing. Any other insertion or removal moves at most half of the values.
 #[derive(Clone, Debug)]
 pub(super) struct SortedSet<T>(VecDeque<T>);
 
@@ -50,7 +50,7 @@ mod tests {
     use alloc::{collections::BTreeSet, vec::Vec};
 
     #[test]
-    fn matches_a_set_under_inserts_and_removals() {
+    fn behaves_like_a_btree_set_under_inserts_and_removals() {
         let (mut sorted, mut model, mut random) = (SortedSet::default(), BTreeSet::new(), 1u32);
         for _ in 0..10_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

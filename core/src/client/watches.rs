@@ -1,12 +1,16 @@
 //! The client's watches: each is one unbroken stream of events, whatever happens to connections and members.
 //!
-//! A watch is opened at the current endpoint, and stays there until that connection or member fails. Then it is opened
-//! again at whichever endpoint is then current, from the `next` revision of the last answer. The application gets
-//! whole revisions, so no event is missing and none comes twice. Any member serves watches from its own state, so a
-//! watch does not follow the leader.
+//! A watch is opened at the endpoint that the client currently uses, and stays there until that connection or member
+//! fails. The client then opens the watch again at its new endpoint, starting at the first revision that the
+//! application has not received. The application gets whole revisions, so no event is missing and none comes twice.
+//! Every member serves watches from its own state, so a watch does not move when the leader changes.
+//!
+//! Flow control uses *credit*: the number of bytes of events that the member may still send. The client returns credit
+//! as the application consumes the events.
 //!
 //! A dead connection that carries only watches would go unnoticed. So the client regularly asks each member for the
-//! progress of one watch. The interval between these *pings* is [`PING_INTERVAL_FACTOR`] times `try_timeout`.
+//! progress of one watch. The interval between these *pings* is [`PING_INTERVAL_FACTOR`] times the client option
+//! `try_timeout`.
 
 use super::{
     Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::AnswerSource,
@@ -26,7 +30,7 @@ use core::ops::Bound;
 
 /// The interval between pings, as a multiple of `try_timeout`.
 pub(super) const PING_INTERVAL_FACTOR: u64 = 2;
-/// Maximum bytes of events of one revision. A larger revision ends the watch.
+/// The maximum total size in bytes of one revision's events. A larger revision ends the watch.
 const REVISION_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug)]
@@ -51,6 +55,7 @@ enum WatchPhase {
     Ready,
     /// The watch was refused. It will be opened again, but not before this time.
     Waiting(Time),
+    /// The watch was sent to a member, in a request with this tag.
     Open(Tag),
 }
 
@@ -67,7 +72,8 @@ struct OpenWatch {
 /// All watches of a client.
 ///
 /// - `ready` and `waiting` contain exactly the watches in the phases `Ready` and `Waiting`.
-/// - `opened` has each watch in the phase `Open`, and each ended watch until its member confirms the `Unwatch`.
+/// - `opened` contains every watch that is in the phase `Open`. An ended watch stays there until its member confirms
+///   the `Unwatch`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
@@ -170,7 +176,8 @@ impl Client {
         }
     }
 
-    /// Records that the application has consumed events. Their credit is returned to the member in large steps.
+    /// Records that the application has consumed events. Returns their credit to the member once it adds up to half of
+    /// `watch_credit`.
     pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unconsumed_bytes);
@@ -236,7 +243,7 @@ impl Client {
     }
 
     /// Handles an `Events` answer, which covers the revisions `from..next`.
-    pub(super) fn events(
+    pub(super) fn handle_watch_events(
         &mut self,
         turn: &mut Turn,
         source: AnswerSource,
@@ -253,7 +260,8 @@ impl Client {
             return turn.ignore(IgnoredAnswer::Unasked);
         }
         if from > watch.next {
-            // An answer was lost in transit. Connections do not lose answers, but a faulty driver or member might.
+            // An answer is missing, so open the watch again. A connection never loses an answer, but a faulty driver or
+            // member might.
             self.end_at_member(turn, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
@@ -270,7 +278,7 @@ impl Client {
     }
 
     /// Buffers a fragment of a large revision. The application cannot consume the fragment yet, so the client returns
-    /// its credit to the member at once.
+    /// the fragment's credit to the member at once.
     fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, fragment: &[u8]) {
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         let length = watch.partial_revision.len() + fragment.len();
@@ -307,7 +315,13 @@ impl Client {
     }
 
     /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
-    pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, refusal: &Refusal) -> bool {
+    pub(super) fn handle_watch_refusal(
+        &mut self,
+        turn: &mut Turn,
+        source: AnswerSource,
+        tag: Tag,
+        refusal: &Refusal,
+    ) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
         // The member and the application ended the watch concurrently. The answer to `Unwatch` is still to come.

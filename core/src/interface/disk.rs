@@ -29,8 +29,7 @@ impl fmt::Display for FileId {
 /// A disk operation. The driver reports exactly one result for each.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DiskAction {
-    /// Create or replace a file of `size` bytes that starts with `head` and is zero otherwise. Sync it *and its
-    /// directory*.
+    /// Create or replace a file of `size` bytes: `head`, followed by zeros. Sync the file *and its directory*.
     Create {
         file: FileId,
         /// The size in bytes.
@@ -58,7 +57,8 @@ pub enum DiskAction {
     },
     /// Delete a file if it exists, and sync its directory.
     Remove { file: FileId },
-    /// Read part of a file, for [`DiskResult::Read`]. An error affects only this range and does not stop the node.
+    /// Read part of a file, and return the bytes in [`DiskResult::Read`]. An error affects only this range and does not
+    /// stop the node.
     Read {
         file: FileId,
         offset: u64,
@@ -97,7 +97,7 @@ pub enum DiskError {
     Io,
     Full,
     ReadOnly,
-    /// A file would exceed the size that the process or the file system permits.
+    /// A file would exceed the size limit of the process or of the file system.
     TooLarge,
 }
 

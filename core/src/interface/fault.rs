@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// A disk operation failed, so it is unknown what is durable.
     Disk { file: FileId, error: DiskError },
-    /// A peer refused the link from this node's disk and incarnation.
+    /// The peer `by` refused the connection from this node.
     Refused { by: NodeId, why: LinkRefusal },
     /// Two different batches are committed at one index.
     Divergence { index: Index },
-    /// So many members have a different state from this node that no majority can agree with this node.
+    /// This node's state differs from the state of so many members that no majority can agree with this node.
     State {
         /// The states differ after applying this index.
         index: Index,
     },
-    /// A configuration change has removed this disk, and the voters of `epoch` no longer need the disk.
+    /// A configuration change has removed this member's disk from the cluster, and the voters of `epoch` no longer need
+    /// its data.
     Removed { epoch: Epoch },
 }
 
@@ -62,15 +63,17 @@ fn advice_for(why: LinkRefusal) -> &'static str {
     match why {
         LinkRefusal::Version => "Install the same version of Ios for all members",
         LinkRefusal::Genesis | LinkRefusal::Stranger | LinkRefusal::Cluster => {
-            "Give all members the same configuration, then start this one again. To add it to a cluster that runs \
-             already, delete its data directory, and run `ios serve` with `--join HOST:PORT` in place of `--init`"
+            "Give all members the same configuration, then start this member again. To add this member to a running \
+             cluster, delete its data directory, and run `ios serve` with `--join HOST:PORT` in place of `--init`"
         }
         LinkRefusal::Disk | LinkRefusal::Incarnation => {
-            "Start it with the data directory that it used last. If that is lost, delete this one, and run `ios serve` \
-             as before, with `--join HOST:PORT --replace` and the client address of a running member"
+            "Start this member with the data directory that it used last. If that directory is lost, delete the \
+             current directory, and run `ios serve` as before, with `--join HOST:PORT --replace` and the client \
+             address of a running member"
         }
         LinkRefusal::Taken(_) => {
-            "If that one is to be replaced, stop its process first. If this directory was replaced, delete it"
+            "To replace that other directory, first stop the process that uses it. If the current directory has itself \
+             been replaced, delete it"
         }
     }
 }

@@ -36,9 +36,9 @@ pub enum Input {
     Link { peer: NodeId, up: bool },
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
-    /// Backpressure: the buffer of answers for a client is full, or has drained again. While it is full, the client's
-    /// reads must wait. This input is needed because a short query may have a long result. A driver that never sends
-    /// this input must queue every answer itself.
+    /// Backpressure: the buffer of answers for a client is full, or has drained again. While the buffer is full, the
+    /// node holds back the client's reads. Limiting the requests would not be enough, because a short query may have a
+    /// long result. A driver that never sends this input must queue every answer itself.
     FlowControl {
         connection: ConnectionId,
         /// Whether the client can take more answers.
@@ -52,9 +52,9 @@ pub enum Input {
     Wake,
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
-    /// The disk refuses all writes, or accepts them again. Pending operations complete only once the disk accepts
-    /// writes, which may never happen. A driver sends this input as soon as it notices a problem, such as a deleted
-    /// data directory, because the node itself would notice only with its next write.
+    /// The disk has begun to refuse all writes, or has begun to accept writes again. Pending operations complete only
+    /// once the disk accepts writes, which may never happen. A driver sends this input as soon as it notices a problem,
+    /// such as a deleted data directory, because the node itself would notice only with its next write.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,
@@ -63,8 +63,8 @@ pub enum Input {
     /// [`Outbox`](crate::wire::Outbox) tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends this input before the other inputs of each loop
-    /// iteration, and it causes no output. A leader stamps its batches with this time, and a restored cluster derives
-    /// its first revision from this time.
+    /// iteration. The input causes no output. A leader stamps its batches with this time, and a cluster that was
+    /// restored from a backup derives its first revision from this time.
     TimeOfDay { unix_ns: u64 },
 }
 
@@ -89,14 +89,15 @@ pub enum Output {
     },
     /// A trace event, for logs, metrics and the simulator's checks.
     Note(Note),
-    /// Stop the process at once and report the fault. No output follows.
+    /// Stop the process at once (fail-stop), because the node cannot safely continue, and report the fault. No output
+    /// follows.
     Fence(Fault),
     /// The node has shut down. No output follows.
     Stopped,
 }
 
 impl Output {
-    /// Reports a denial for the audit log.
+    /// Reports, for the audit log, that a caller was denied access.
     #[cold]
     pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: Denial, request: &str) {
         out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial, request: request.into() }));
@@ -104,10 +105,11 @@ impl Output {
 
     /// Appends the output that `make` builds.
     ///
-    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. The code then
-    /// copies the output into the vector, with loads that are wider than the stores that built the output. Store
-    /// forwarding fails for such loads, so the processor stalls several times for each request. This function avoids
-    /// that: the space is reserved first, and the output is built in place.
+    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. The generated
+    /// code then copies the output into the vector. This copy reads memory in wider pieces than those in which the
+    /// output has just been written. That defeats the processor's store-to-load forwarding, so the processor stalls
+    /// several times for each request. This function avoids that: the space is reserved first, and the output is built
+    /// in place.
     #[inline(always)]
     pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));

@@ -21,7 +21,7 @@ pub enum Note {
         incarnation: Incarnation,
         /// The highest promise on the disk.
         promised: View,
-        /// Number of entries with a lost payload.
+        /// Number of log entries whose batch is unknown, because only the header of their record survived.
         unknown: u64,
         /// Whether recovery found that records were lost, but could not identify them.
         loss: bool,
@@ -36,7 +36,7 @@ pub enum Note {
     Bootstrapped { cluster: ClusterId },
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
-    /// A link was refused.
+    /// A link with another member was refused.
     RefusedLink { peer: NodeId, why: LinkRefusal },
     /// An input was ignored.
     Ignored(Ignored),
@@ -47,7 +47,8 @@ pub enum Note {
     },
     /// The node has durably promised its own view, and phase 1 starts.
     Candidate { view: View },
-    /// A phase 1 quorum has promised, and the new leader proposes the recovered range again.
+    /// A phase 1 quorum has promised. The new leader now proposes the batches of its *recovered range*: the indexes
+    /// whose batches phase 1 has determined.
     Leading {
         view: View,
         /// The last index of the recovered range.
@@ -98,7 +99,7 @@ pub enum Note {
     Repeated { session: SessionId, sequence: Sequence },
     /// A session expired.
     Expired { session: SessionId },
-    /// Queued reads now wait for a heartbeat round that starts after this event.
+    /// The queued reads now wait until a quorum answers a round of heartbeats that is sent after this event.
     ReadQueued {
         /// The index that must be applied first.
         index: Index,
@@ -124,7 +125,8 @@ pub enum Note {
     },
     /// The leader reported the index at which it proposed this node's forwarded commands.
     ForwardProposed { index: Index },
-    /// In thrifty mode, a proposal goes to one quorum first. That quorum was too slow, so every member gets it now.
+    /// In thrifty mode, a proposal goes to one quorum first. That quorum was too slow, so the proposal now goes to all
+    /// members.
     Widened { index: Index },
     /// A delegate was too slow, and the leader gave the proposal to another delegate.
     Reassigned {
@@ -170,7 +172,7 @@ pub enum Note {
         from: NodeId,
         /// The last index that the snapshot covers.
         index: Index,
-        /// The number of the first block requested.
+        /// The position of the first requested block within the snapshot.
         number: u64,
     },
     /// A peer's snapshot has replaced the state.
@@ -207,7 +209,7 @@ pub enum Note {
         /// The index that the follower must apply first.
         index: Index,
     },
-    /// A client suggested an election.
+    /// A client suggested that this node start an election.
     Suggested {
         /// Whether the node started a pre-vote.
         heeded: bool,
@@ -215,14 +217,14 @@ pub enum Note {
     /// The disk has no space for this file. The node continues without the file and retries later.
     DiskFull { file: FileId },
     /// A batch or a group of reads was slow: its first request waited for [`crate::options::Options::slow_request`] or
-    /// longer. The spans `queue`, `sync` and `consensus` are consecutive. The last one ends now, when the batch is
-    /// executed or the reads are confirmed.
+    /// longer. The spans `queue`, `sync` and `consensus` are consecutive. `consensus` ends at this event, when the
+    /// batch is executed or the reads are confirmed.
     Slow {
         /// The index of the batch, or the index that the reads must see.
         index: Index,
         /// Number of requests.
         requests: u32,
-        /// The caller and the payload of the first request. A request about a session has no payload.
+        /// The caller and the payload of the first request. A request that only manages a session has no payload.
         first: Box<(Caller, Vec<u8>)>,
         /// Time until the batch was proposed, or the heartbeat round for the reads started.
         queue: Span,
@@ -238,7 +240,8 @@ pub enum Note {
     Admin {
         caller: Caller,
         request: Box<Admin>,
-        /// The connection and the tag of the answer. `None` if another member has forwarded the request.
+        /// The client's connection, and the tag that the answer will carry. `None` if another member has forwarded the
+        /// request.
         client: Option<(ConnectionId, u64)>,
     },
     /// Work was split, deferred or refused because of this limit.
@@ -247,7 +250,7 @@ pub enum Note {
     BatchUnreadable { index: Index },
     /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
-    /// A request was refused because of its caller.
+    /// Access control refused a request.
     Denied { caller: Caller, denial: crate::rights::Denial, request: Box<str> },
     /// The node begins to execute a batch that is stamped with a time of day. The resulting changes get their times and
     /// authors from this batch.
@@ -267,20 +270,20 @@ pub enum Ignored {
     Unasked,
     /// The message belongs to an old view.
     OldView,
-    /// An acceptance of something that was never proposed here.
+    /// The message reports the acceptance of a batch that this node never proposed.
     NotProposed,
     /// A leader's message carries a view that the sender cannot lead.
     Impostor,
     /// An index of zero, an inverted range, or an index beyond any window.
     OutOfRange,
     Duplicate,
-    /// A refusal meant for another incarnation of this node.
+    /// A peer has refused a link, but the refusal is meant for another incarnation of this node.
     OtherIncarnation,
-    /// The completion of an unknown disk operation.
+    /// The input reports the completion of an unknown disk operation.
     UnknownOp,
     /// The node cannot answer the request, because its log is incomplete.
     Incomplete,
-    /// A candidate asked for a promise while another leader may still hold a lease from this node.
+    /// A candidate asked for a promise while a leader may still hold a lease that this node has granted.
     Leased,
 }
 
@@ -299,7 +302,7 @@ pub enum StepDown {
     Renewed,
     /// No phase 1 quorum answered within an election timeout.
     TimedOut,
-    /// For a leader: another leader has committed a batch that this one did not propose. For a candidate: a peer's
+    /// For a leader: another leader has committed a batch that this node did not propose. For a candidate: a peer's
     /// promise shows that the candidate's log is too far behind.
     Overtaken,
     /// The node shuts down.

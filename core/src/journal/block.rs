@@ -1,4 +1,5 @@
-//! A checksummed value in a disk block of 4096 bytes, used for identity slots and for the headers of files.
+//! A checksummed value in a disk block of 4096 bytes, used for the headers of files and for each copy ("slot") of
+//! the data in the identity file.
 //!
 //! ```text
 //! magic 4   crc 4   version 4   length 4   postcard encoding   zeros

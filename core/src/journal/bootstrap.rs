@@ -2,8 +2,9 @@
 //!
 //! Each member of such a cluster starts with the same snapshot. If one member had a different backup, or none, the logs
 //! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
-//! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
-//! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
+//! *origin*) forms the upper half of the disk's nonce (its random id). The origin is also included in the *genesis
+//! hash*, which otherwise covers only the cluster's first configuration. Members with different genesis hashes refuse
+//! each other's links, and without links they cannot bootstrap a cluster.
 
 use super::{Identity, identity, snapshot::Draft};
 use crate::{
@@ -25,13 +26,13 @@ pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DiskNonc
 
 /// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial_nonce`: the
 /// nonce of one of that cluster's initial disks.
-pub(super) fn join(initial_nonce: DiskNonce, random: u128) -> DiskNonce {
+pub(super) fn joining_nonce(initial_nonce: DiskNonce, random: u128) -> DiskNonce {
     DiskNonce(initial_nonce.0 >> 64 << 64 | random >> 64)
 }
 
-/// The disk operations that format a data directory with the state of a backup, in this order:
-/// [`RestoreFormatter::begin`], [`RestoreFormatter::block`] for each block, [`RestoreFormatter::finish`]. Each must be
-/// durable before the next.
+/// Produces the disk operations that format a data directory with the state of a backup. Call
+/// [`RestoreFormatter::begin`], then [`RestoreFormatter::block`] for each block, then [`RestoreFormatter::finish`].
+/// Each operation must be durable before the next one starts.
 #[derive(Clone, Debug)]
 pub struct RestoreFormatter {
     identity: Identity,
@@ -74,7 +75,7 @@ impl RestoreFormatter {
     }
 
     /// The operation that creates the identity. Until it completes, the directory counts as not formatted. `level` is
-    /// the minimum level required to read the snapshot.
+    /// the format version that a program must support to read the snapshot.
     pub fn finish(self, level: u32) -> DiskAction {
         identity::create(self.identity, Some(self.draft.seal()), level)
     }

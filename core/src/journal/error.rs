@@ -13,7 +13,7 @@ pub enum JournalError {
     NotFormatted,
     /// There are segments, but no identity file.
     IdentityMissing,
-    /// No two slots of the identity file agree.
+    /// No two slots of the identity file agree. Each slot holds one copy of the identity.
     IdentityUnreadable {
         /// Number of readable slots.
         readable: usize,
@@ -35,9 +35,9 @@ pub enum JournalError {
         /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
-    /// This disk is an old copy. The cluster has refused it, because it has seen a later incarnation of this member.
+    /// This disk is an old copy. The cluster has seen a later incarnation of this member, and so has refused the disk.
     Retired,
-    /// The disk is sealed, so its member never votes again.
+    /// `ios recover seal` has sealed the disk, so its member never votes again.
     Sealed,
     /// A segment was written on another disk.
     ForeignSegment { file: FileId },
@@ -53,13 +53,13 @@ impl fmt::Display for JournalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             JournalError::NotFormatted => f.write_str(
-                "the data directory is empty. If this member has served before, its disk is missing or not mounted: \
-                 its cluster refuses it with an empty directory. Only a member of a new cluster is formatted, with \
-                 --init",
+                "the data directory is empty. If this member has served before, its disk is missing or not mounted. A \
+                 cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts \
+                 with --init",
             ),
             JournalError::IdentityMissing => f.write_str(
-                "the data directory holds a log but no identity file, so the votes of this member are lost and it \
-                 cannot rejoin. If the file was moved, put it back. Else the others go on without this member",
+                "the data directory holds a log but no identity file, so this member has lost its votes and cannot \
+                 rejoin. If the file was moved, put it back. Otherwise the other members go on without this member",
             ),
             JournalError::IdentityUnreadable { readable } => write!(
                 f,
@@ -69,25 +69,26 @@ impl fmt::Display for JournalError {
             ),
             JournalError::IdentityOutdated => f.write_str(
                 "the identity file is older than the log, so votes of this member are lost, and starting without them \
-                 could lose data. If the file was replaced, put the newer one back. Else check the disk; the others go \
-                 on without this member",
+                 could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; the \
+                 other members go on without this member",
             ),
             JournalError::ForeignNode { found, wanted } => write!(
                 f,
-                "the data directory belongs to {found}, not to {wanted}. Start it with --id {}, or give {wanted} its \
-                 own directory with --data",
+                "the data directory belongs to {found}, not to {wanted}. Start the member with --id {}, or give \
+                 {wanted} its own directory with --data",
                 found.0
             ),
             JournalError::ForeignGenesis { found, wanted } => write!(
                 f,
                 "the data directory was formatted with other members or other settings in [cluster] (hash \
-                 {found:016x}, now {wanted:016x}). Give the configuration that it was formatted with, or copy the file \
-                 `genesis` into it from the data directory of another member. Only if this member has never been in a \
-                 running cluster, remove the directory and format it again"
+                 {found:016x}, now {wanted:016x}). Give the configuration that the directory was formatted with, or \
+                 copy the file `genesis` from another member's data directory into this directory. Remove the \
+                 directory and format it again only if this member has never been in a running cluster"
             ),
             JournalError::Retired => f.write_str(
-                "this data directory is an old copy: its cluster has met a newer one and refused this one, for good. \
-                 Start the member with the directory that it used last. If that is lost, the others go on without it",
+                "this data directory is an old copy: the cluster has seen a newer copy, and has refused the old copy \
+                 permanently. Start the member with the directory that it used last. If that directory is lost, the \
+                 other members go on without this member",
             ),
             JournalError::Sealed => f.write_str(
                 "the data directory is sealed: `ios recover seal` has promised that this member never votes again, so \
@@ -102,18 +103,18 @@ impl fmt::Display for JournalError {
             JournalError::OtherVersion { file, version } => write!(
                 f,
                 "{file} has format {version}, and this version of Ios reads format {} only. Start the version of Ios \
-                 that wrote it",
+                 that wrote the file",
                 super::FORMAT_VERSION
             ),
             JournalError::ListFailed(error) => write!(
                 f,
-                "the data directory cannot be listed: {error}. Check that it exists, that it may be read, and the \
-                 disk"
+                "the data directory cannot be listed: {error}. Check that the directory exists and is readable, and \
+                 check the disk"
             ),
             JournalError::IdentityReadFailed(error) => write!(
                 f,
-                "the identity file cannot be read: {error}. Check the disk; the member starts again once the file is \
-                 readable"
+                "the identity file cannot be read: {error}. Check the disk; the member can start again once the file \
+                 is readable"
             ),
         }
     }

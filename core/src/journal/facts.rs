@@ -43,13 +43,13 @@ pub enum Fact {
         index: Index,
         digest: Digest,
     },
-    /// The identity, including the promise.
+    /// The identity of the disk, including the member's promise.
     Identity(Identity),
-    /// The newest segment in use. Segments with higher numbers are leftovers.
+    /// The newest segment in use. Segments with higher numbers are not in use yet, so recovery ignores them.
     Newest { segment: u64 },
     /// A snapshot replaces everything up to its index.
     Snapshot(SnapshotSeal),
-    /// No later commit index record covers an earlier record.
+    /// A barrier: commit index records after it do not commit the batches that were recorded before it.
     Barrier,
 }
 
@@ -195,7 +195,8 @@ impl DurabilityTracker {
                 self.deferred_facts.entry(*segment).or_default().extend(new_facts);
                 Vec::new()
             }
-            // A crash may undo the first half of an update: see the module documentation of `identity`.
+            // The identity file is updated by two writes, and a crash may undo the first one: see the module
+            // documentation of `identity`.
             DiskAction::Write { file: FileId::Identity, writes } if !identity::ends_update(writes) => Vec::new(),
             DiskAction::Write { file: FileId::Identity, writes } => {
                 let mut new_facts = facts(FileId::Identity, writes);

@@ -1,24 +1,26 @@
 //! Replays the log: folds the records, in the order they were written, into the state of each index.
 //!
-//! * A newer acceptance replaces an older one, even one of a higher view. Such a record was unreadable for the writer of
-//!   the newer one, and was never acknowledged, because its promise was not durable. A committed batch overrides every
-//!   acceptance and is never replaced.
+//! * A newer acceptance replaces an older one, even if the older one has a higher view. In that case the incarnation
+//!   that wrote the newer record could not read the older record. The older record was never acknowledged, because the
+//!   promise of its view was not durable. A committed batch overrides every acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
 //! * A commit index record commits each index up to the one it names, with the batch that the index holds *at that
-//!   point of the replay*. The commit index record applies only to records written since the last loss, because the
-//!   lost record may have replaced an older batch.
+//!   point of the replay*. The commit index record applies only to records written since the last loss (see below),
+//!   because the lost record may have replaced an older batch.
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
 //!   could have written was committed, and covered by a commit index record. `Whole` does not repair a loss among the
 //!   records of the incarnation that wrote `Whole`. Nor does it cover older records that are corrupted after the
 //!   repair, although these look like repaired losses. Such corruption is detected when an index at or below the commit
 //!   index has no committed batch. In that case, no loss counts as repaired.
-//! * A *barrier* limits commit index records as a loss does. An incarnation writes one if the log may look different at
-//!   a later opening: after a loss, or after an acceptance that contradicts a committed batch. The writer of such an
-//!   acceptance could not read the commit, and the commit may become unreadable again.
-//! * The committed prefix is offered to [`Replay::spill`] as it grows. That is safe because no later record replaces a
-//!   committed batch. Of a spilled batch, only the location is kept.
+//! * A *barrier* has the same effect on commit index records as a loss: those after the barrier do not apply to records
+//!   before it. An incarnation writes a barrier if the log may look different at a later opening. That is the case
+//!   after a loss, and after an acceptance that contradicts a committed batch. The incarnation that wrote such an
+//!   acceptance could not read the record of the commit, and that record may become unreadable again.
+//! * As the committed prefix grows, its batches are offered to [`Replay::spill`], which may execute them so that they
+//!   can be evicted from memory. That is safe because no later record replaces a committed batch. Only the view and the
+//!   disk location of an evicted batch are kept.
 
 use super::{
     EvictedBatch, Recovered, RecoveredEntry, Replay, SnapshotSeal,
@@ -43,10 +45,10 @@ pub(super) struct Fold<'r> {
     replay: &'r mut dyn Replay,
     /// A snapshot replaces everything up to this index.
     base: Index,
-    /// The spilled batches, from the index after `base` on.
+    /// The batches that were evicted from memory, starting at the index after `base`.
     evicted: Vec<EvictedBatch>,
     locations: Locations,
-    /// Bytes of the records added to `entries`, minus the spilled ones.
+    /// The payload bytes of the records added to `entries`, minus those of the evicted batches.
     held_bytes: usize,
     entries: BTreeMap<Index, IndexState>,
     /// The indexes that a commit index record can still commit: recorded since the last loss, and not yet committed.
@@ -58,7 +60,8 @@ pub(super) struct Fold<'r> {
     /// The position of the latest incarnation's first record, not counting the records that it copied. `None` while
     /// the position is unknown.
     incarnation_start: Option<Position>,
-    /// The starts of later incarnations, each with the number of its copies that are still to be replayed.
+    /// The start positions of later incarnations. Each comes with the number of copied records that are still to be
+    /// replayed before that incarnation's own records begin.
     next_starts: Vec<(Position, u32)>,
     /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
@@ -109,8 +112,9 @@ impl<'r> Fold<'r> {
         self.base.plus(self.evicted.len() as u64)
     }
 
-    /// Notes that a new incarnation has written `segment`. Its own records follow after `copies` records of earlier
-    /// incarnations. The copies are counted, because the next restart may have moved them to the next segment.
+    /// Notes that a new incarnation has written `segment`. The incarnation's own records follow after `copies` records
+    /// that it copied from earlier incarnations. The replay counts the copies instead of relying on their positions,
+    /// because the next restart may have moved them to the next segment.
     pub(super) fn begin_incarnation(&mut self, segment: u64, copies: u32) {
         self.next_starts.push(((segment, copies), copies));
     }
@@ -186,7 +190,7 @@ impl<'r> Fold<'r> {
         if entry.committed {
             return;
         }
-        // A lost payload that is committed can only be replaced by the same batch.
+        // If an unknown record is committed, only a batch with the same digest can replace it.
         let replaced = entry.unknown.take_if(|unknown| !unknown.committed || unknown.digest == batch.digest());
         entry.committed = replaced.is_some_and(|unknown| unknown.committed);
         entry.accept(view, batch);
@@ -247,8 +251,8 @@ impl<'r> Fold<'r> {
         covered.filter(|(_, entry)| entry.committed_digest().is_some()).count() as u64 == commit_index.0 - base.0
     }
 
-    /// The recovered state, the locations of its entries, and the records that the new incarnation must write before
-    /// its own. These are either none, or a barrier and its restatements.
+    /// Returns the recovered state, the locations of its entries, and the records that the new incarnation must write
+    /// first. That list of records is either empty, or a barrier followed by [restatements](restatement).
     pub(super) fn finish(
         self,
         identity: super::Identity,
@@ -257,11 +261,13 @@ impl<'r> Fold<'r> {
         let last_evicted = self.last_evicted();
         let has_gap = !self.has_all_committed_batches(last_evicted);
         let last_loss = self.losses.iter().chain(self.repaired_losses.iter().filter(|_| has_gap)).max().copied();
-        // Records before a barrier can vanish without a trace, if a segment that cuts them off becomes readable again.
-        let last_doubt = last_loss.max(self.last_barrier.filter(|_| has_gap));
+        // Records before a barrier can vanish without leaving a loss behind: a segment that becomes readable again may
+        // state that its predecessor ends before those records.
+        let last_possible_loss = last_loss.max(self.last_barrier.filter(|_| has_gap));
         let entries = self.entries.into_iter().map(|(index, entry)| RecoveredEntry {
             index,
-            certain: Some(entry.position) > if entry.committed_digest().is_some() { last_loss } else { last_doubt },
+            certain: Some(entry.position)
+                > if entry.committed_digest().is_some() { last_loss } else { last_possible_loss },
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,
@@ -273,7 +279,7 @@ impl<'r> Fold<'r> {
             evicted: self.evicted,
             entries: entries.collect(),
             commit_index: self.commit_index.max(self.base),
-            loss: last_doubt.is_some(),
+            loss: last_possible_loss.is_some(),
             divergence: self.divergence,
         };
         let restated = recovered.entries.iter().filter_map(restatement);
@@ -286,8 +292,9 @@ impl<'r> Fold<'r> {
     }
 }
 
-/// What repeats an entry after a barrier, so that a commit index record can still commit it. The digest stands for the
-/// batch. An uncertain entry needs no restatement, because the replica records it again.
+/// A *restatement* is a record that repeats an uncommitted entry after a barrier, so that a commit index record can
+/// still commit the entry. It holds only the digest of the batch. An uncertain entry needs no restatement, because the
+/// replica records that entry again.
 fn restatement(entry: &RecoveredEntry) -> Option<(Index, Unknown)> {
     let of_batch = |(view, batch): &(View, Batch)| Unknown { view: *view, digest: batch.digest(), committed: false };
     let unknown = entry.unknown.or(entry.accepted.as_ref().map(of_batch))?;

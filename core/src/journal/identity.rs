@@ -1,17 +1,19 @@
-//! The identity file: the id of this disk, its promise, and the segments and the snapshot in use.
+//! The identity file: the id of this disk, the highest view promised, and which log segments and snapshot are in use.
 //!
-//! The file has six slots of 4096 bytes. An update writes slots 0 to 2 and syncs, then slots 3 to 5 and syncs; only
-//! then does the node act on the update. Whenever a crash occurs, the three slots that were not being written are
-//! equal, so two equal slots remain even if one of them is corrupt. After a complete update, the file survives the
-//! corruption of any four slots (H11). Opening picks the state with the highest counter among those that occur in two
-//! slots. The next update uses a counter above that of *every* readable slot, so that a single leftover slot of an
-//! interrupted update can never match a slot of a later update.
+//! The file has six slots of 4096 bytes, and each slot holds a copy of that state. An update writes slots 0 to 2 and
+//! syncs, then slots 3 to 5 and syncs; only then does the node act on the update. Whenever a crash occurs, the three
+//! slots that were not being written are equal, so two equal slots remain even if one of the three is corrupt. After a
+//! complete update, the file survives the corruption of any four slots (H11).
+//!
+//! Each update has a counter. When the node opens the file, it considers the states that occur in at least two slots,
+//! and picks the one with the highest counter. The next update uses a counter above that of *every* readable slot, so
+//! that a single leftover slot of an interrupted update can never match a slot of a later update.
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next incarnation starts its own update by overwriting the first half, and then the power
 //! fails. The file may then be back in the state that preceded both updates. Nothing relies on the lost state. The
-//! incarnation that wrote that state would have acted only once both halves were durable. The incarnation that read
-//! that state acts only once its own first update is durable.
+//! incarnation that wrote that state would have acted only after both halves were durable. The incarnation that read
+//! that state acts only after its own first update is durable.
 //!
 //! A power loss may also bring back a *newer* state than the one that the node picked when opening. That can happen if
 //! the page cache shows only one readable slot of the newer state, while the disk holds two. The newer state may list
@@ -46,11 +48,11 @@ pub(super) struct StoredIdentity {
     /// Grows with every update, so that the newest slots can be recognized.
     counter: u64,
     pub(super) identity: Identity,
-    /// The newest segment in use; 0 before the first. Files with higher numbers are leftovers.
+    /// The newest segment in use; 0 if there is no segment yet. Files with higher numbers are leftovers.
     pub(super) newest_segment: u64,
     /// The oldest segment in use. Files with lower numbers are removed or reused.
     pub(super) oldest_segment: u64,
-    /// The valid snapshot, which replaces everything up to its index.
+    /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
     /// The highest [level](crate::level) of any data that might be in the directory.
     pub(super) level: u32,
@@ -71,7 +73,7 @@ impl StoredIdentity {
 }
 
 /// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
-/// holds the backup's state and must be durable. Programs below `level` refuse the directory.
+/// holds the backup's state and must be durable. Versions of Ios that do not support `level` refuse the directory.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>, level: u32) -> DiskAction {
     let slot = block::encode(
         MAGIC,
@@ -80,7 +82,8 @@ pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>, level: 
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 
-/// Opens the identity file. Fails if it belongs to another node or configuration, or if the disk is retired.
+/// Opens the identity file. `genesis` is the hash of the cluster's first configuration. Fails if the file belongs to
+/// another node or configuration, or if the disk may never vote again because it is sealed or retired.
 pub(super) fn open(
     node: NodeId,
     genesis: u64,
@@ -161,7 +164,7 @@ pub(super) fn ends_update(writes: &[(u64, Bytes)]) -> bool {
 /// The newest state on which two of the written slots agree.
 pub(super) fn agreed_state(writes: &[(u64, Bytes)]) -> Option<StoredIdentity> {
     let slots = decode_slots(writes.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)));
-    newest_pair(&slots.into_iter().filter_map(plausible_state).collect::<Vec<_>>())
+    newest_agreed_state(&slots.into_iter().filter_map(plausible_state).collect::<Vec<_>>())
 }
 
 /// Decodes slots. A slot that equals the previous one, as most do, is not decoded again.
@@ -189,7 +192,7 @@ pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
     }
     let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
     let counter = slots.iter().map(|slot| slot.counter).max().unwrap_or(0);
-    let stored = newest_pair(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
+    let stored = newest_agreed_state(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
     let rollback = (counter > stored.counter).then(|| Box::new(stored.clone()));
     Ok(IdentityFile { stored, rollback, counter, changes: 0, durable_changes: 0, update: None })
 }
@@ -199,7 +202,7 @@ fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
 }
 
 /// The state with the highest counter among those that occur in at least two slots.
-fn newest_pair(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
+fn newest_agreed_state(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
     let paired = slots.iter().enumerate().filter(|(position, slot)| slots[..*position].contains(slot));
     paired.map(|(_, slot)| slot).max_by_key(|slot| slot.counter).cloned()
 }
@@ -214,8 +217,9 @@ pub(super) struct IdentityFile {
     rollback: Option<Box<StoredIdentity>>,
     /// The highest counter on the disk.
     counter: u64,
-    /// Number of changes made in memory, and how many of them are durable.
+    /// Number of changes made in memory.
     changes: u64,
+    /// How many of those changes are durable.
     durable_changes: u64,
     update: Option<Update>,
 }

@@ -7,11 +7,11 @@ use alloc::{vec, vec::Vec};
 const PIECE_BYTES: u64 = 16 << 10;
 /// A failed read is split and retried, down to ranges of this many bytes.
 const SECTOR_BYTES: u64 = 512;
-/// Number of pieces kept in memory. The id table and the data area are read alternately, and a record may span two
-/// pieces.
+/// Number of pieces kept in memory. Recovery alternates between two parts of a [segment](super::segment), its id table
+/// and its data area, and a record may span two pieces.
 const CACHED_PIECES: usize = 3;
 
-/// A file of known length.
+/// A reader for one file of known length. It caches the pieces that it has read last.
 pub(super) struct Image<'a> {
     disk: &'a mut dyn ReadDisk,
     file: FileId,

@@ -1,7 +1,8 @@
-//! The locations of batches in the segments, and reads of batches that the log has [evicted](crate::replica::eviction).
+//! Where each batch is stored in the journal's segment files, and how a batch is read back after the log has
+//! [evicted](crate::replica::eviction) it from memory.
 //!
-//! A read is checked against the digest in the location. So it returns the right batch or none, even if the segment is
-//! damaged, or its file was reused meanwhile.
+//! The bytes read are checked against the digest in the [`Location`]. So a read returns either the right batch or none,
+//! even if the segment is damaged, or its file was reused meanwhile.
 
 use super::{
     Journal,
@@ -42,7 +43,7 @@ impl Location {
     }
 }
 
-/// A committed and executed batch that is on the disk only.
+/// A committed and executed batch that is no longer in memory, only on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EvictedBatch {
     /// The view of the newest acceptance.
@@ -50,7 +51,7 @@ pub struct EvictedBatch {
     pub location: Location,
 }
 
-/// For each index whose batch is still in memory, the location of the batch in the index's newest durable record.
+/// For each index whose batch is still in memory: where the newest durable record of that index stores the batch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Locations(BTreeMap<Index, Location>);
 
@@ -116,18 +117,18 @@ impl Journal {
     }
 
     /// Starts one disk read. It covers the first batch, and the following batches as long as they are in the same
-    /// segment and begin less than `bytes` bytes after the start of the read.
-    /// Returns `None` if a snapshot has replaced that segment.
+    /// segment and begin less than `bytes_max` bytes after the start of the read.
+    /// Returns `None` if that segment has been discarded after a snapshot.
     pub fn read_batches(
         &mut self,
         mut batches: impl Iterator<Item = Location>,
-        bytes: usize,
+        bytes_max: usize,
         out: &mut Vec<Output>,
     ) -> Option<OpId> {
         let first = batches.next().filter(|first| first.segment >= self.identity.stored.oldest_segment)?;
         let (mut locations, mut end) = (Vec::from([first]), first.end());
         for next in batches {
-            if next.segment != first.segment || !(end..first.offset + bytes as u64).contains(&next.offset) {
+            if next.segment != first.segment || !(end..first.offset + bytes_max as u64).contains(&next.offset) {
                 break;
             }
             end = next.end();

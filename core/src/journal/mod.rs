@@ -1,7 +1,8 @@
-//! The journal: a write-ahead log with group commit that survives crashes and detects damaged disks.
+//! The journal: a write-ahead log with group commit. It survives crashes and detects damaged disks.
 //!
-//! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on them is sent only when
-//! [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver performs them.
+//! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on those writes is sent
+//! only when [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver
+//! performs them.
 //!
 //! # Files
 //! The file `identity` holds this disk's id, its promise, and the number of the newest segment (see [`identity`]). A
@@ -15,17 +16,17 @@
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
 //! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If the
-//! journal is idle for `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. There is
-//! one round at a time, and no round spans two segments. So at any moment
+//! journal is idle for `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. Only one
+//! round is in progress at a time, and no round spans two segments. So at any moment
 //!
-//! * every record of every round but the last is durable, and
-//! * every record of every seal but the last is durable *and sealed*.
+//! * all records are durable, except possibly those of the last round, and
+//! * all records that come before those of the last seal are durable *and sealed*.
 //!
 //! When a segment is full, its last round is sealed, then the identity lists the next segment, and only then is the
 //! next segment used. So the identity always lists the segment being written, and all records of older segments are
 //! durable and sealed. Each record of a segment also states how many records the previous segment has.
 //!
-//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To save that work,
+//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To avoid that work,
 //! the file of an obsolete segment is reused for the next segment, once the identity durably records that a snapshot
 //! has replaced the old segment. The file gets a new name and header, and keeps its old content. That content cannot be
 //! mistaken for new records: each slot and record stores its segment number, numbers are never reused, and a record
@@ -38,28 +39,29 @@
 //! corrupt record can lose acknowledged data; keeping a torn one as "something unknown was here" can block the cluster.
 //! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any later write that proves that the
 //! record was durable. A corrupt record is reported as *unknown* if its index, view and digest can still be read from
-//! its header or slot. Otherwise it is reported as a *loss*. After a loss, an index is certain only if it has a record
-//! that is newer than the loss ([`fold`]).
+//! its header or slot. Otherwise it is reported as a *loss*. After a loss, the member knows for certain what it
+//! accepted at an index only if that index has a record that is newer than the loss ([`fold`]).
 //!
 //! # Opening
 //! Opening only reads. Then, before the first message is sent:
 //! 1. a fresh segment is created;
-//! 2. the records of the *last seal*, and all later records, are copied into the fresh segment with slots, and synced;
-//!    unknown records and losses are copied too, as markers without a payload;
+//! 2. the records whose slots were written by the *last seal*, and all later records, are copied into the fresh segment
+//!    with slots, and synced; unknown records and losses are copied too, as markers without a payload;
 //! 3. the identity is updated with the new incarnation and the new segment.
 //!
-//! The fresh segment's header stores the *cut*: the position in the old segment from which the copies supersede the old
-//! records. Until the identity is durable, the fresh segment is a leftover that the next opening replaces.
+//! The fresh segment's header stores the *cut*: a position in the old segment. From that position on, the old records
+//! are superseded by their copies. Until the updated identity is durable, the fresh segment is a leftover that the next
+//! opening replaces.
 //!
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
-//! them as if they were durable. If the power fails later, they are gone, even if that incarnation acknowledged them.
-//! In this journal, every record that an incarnation relies on is either before the cut or in the fresh segment. The
-//! fresh segment was synced by this incarnation. The records before the cut are durable, because a slot of a later seal
-//! exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page cache
-//! only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that are
-//! readable but not on the disk. Those pages belong to the last round or the last seal, so their records are copied as
-//! well. If the slots of the last seal are corrupt, recovery mistakes an older seal for the last one, and copies more
-//! records than necessary.
+//! them as if they were durable. If the power fails later, those writes are gone, even if that incarnation acknowledged
+//! them. In this journal, every record that an incarnation relies on is either before the cut or in the fresh segment.
+//! The fresh segment was synced by this incarnation. The records before the cut are durable, because a slot of a later
+//! seal exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page
+//! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
+//! are readable but not on the disk. Those pages belong to the last round or the last seal, so their records are copied
+//! as well. If the slots of the last seal are corrupt, recovery mistakes an older seal for the last one, and copies
+//! more records than necessary.
 //!
 //! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
@@ -70,15 +72,16 @@
 //! messages are final. If an incarnation died before the identity listed its fresh segment, it has sent no message, so
 //! the next incarnation may judge differently.
 //!
-//! *Damage that goes away.* A file may be unreadable at one opening and readable at the next. A commit index record does
-//! not name the batches that it commits, so it must never cover records that its writer saw differently. After a loss,
-//! the copies therefore end with a *barrier*, and with the digest of each batch that is still to be committed. Commit
-//! index records cover nothing before a barrier ([`fold`]).
+//! *Damage that goes away.* A file may be unreadable at one opening and readable at the next. A commit index record
+//! does not name the batches that it commits. So it must never apply to a part of the log that looked different when
+//! the commit index was written, because an index there may now hold another batch. After a loss, the copies therefore
+//! end with a *barrier*, and with the digest of each batch that is still to be committed. A commit index record after a
+//! barrier does not apply to any record before that barrier ([`fold`]).
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
 //! - An old copy of the whole directory.
-//! - Slots and data of the newest records disappearing together, so that zeros or an older segment's content remain.
+//! - The loss of both the slots and the data of the newest records, so that zeros or an older segment's content remain.
 //! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
 //!
@@ -107,8 +110,8 @@
 //! in an ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
-//! The journal does not read after opening, except for snapshots and evicted batches that peers ask for. It does not
-//! retry a failed write: the failure stops the node. It knows nothing of quorums.
+//! The journal does not read after opening, except for snapshots and evicted batches (those no longer in memory) that
+//! peers ask for. It does not retry a failed write: the failure stops the node. It knows nothing of quorums.
 
 mod block;
 mod error;
@@ -161,8 +164,8 @@ use writer::{Creation, Round, Segment, WriterStage};
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// A disk that takes longer than this for each KiB counts as stalled, not as slow. This time equals a rate of 50 KiB
-/// per second.
+/// A disk that needs longer than this to write one KiB counts as stalled rather than slow. The limit corresponds to a
+/// rate of 50 KiB per second.
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
@@ -174,7 +177,7 @@ const FORMAT_VERSION: u32 = 8;
 pub struct Ticket {
     /// How many of the records appended in this incarnation must be durable.
     records: u64,
-    /// The number of the last change of the identity that must be durable.
+    /// The identity must be durable up to the change with this number.
     identity: u64,
 }
 
@@ -213,8 +216,8 @@ pub struct EnteredEpoch {
     pub first: Index,
     /// The configuration of the epoch.
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in member order. Empty while the cluster's initial disks are still the
-    /// voters.
+    /// The disk that votes for each member, in member order. Empty as long as the voters are the disks with which the
+    /// cluster was bootstrapped.
     pub disks: Vec<DiskNonce>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
@@ -225,12 +228,12 @@ pub struct EnteredEpoch {
 pub struct Recovered {
     /// The identity, with the new incarnation and the highest promise found anywhere on the disk.
     pub identity: Identity,
-    /// Everything up to here is in a snapshot and not in `entries`.
+    /// Everything up to this index is in a snapshot and not in `entries`.
     pub base: Index,
-    /// The snapshot at `base`, if it is undamaged. If it is damaged, the state up to `base` is lost, but those indexes
-    /// are known to be committed.
+    /// The descriptor of the snapshot at `base`, if the snapshot is undamaged. If it is damaged, the state up to `base`
+    /// is lost, but those indexes are known to be committed.
     pub snapshot: Option<SnapshotSeal>,
-    /// The batches right above `base` that [`Replay::spill`] has executed.
+    /// The batches right above `base` that were passed to [`Replay::spill`] and then dropped from memory.
     pub evicted: Vec<EvictedBatch>,
     /// At most one entry for each index above the evicted batches, in ascending order.
     pub entries: Vec<RecoveredEntry>,
@@ -249,7 +252,8 @@ pub trait Replay {
     /// Takes the next block of the snapshot's stream. Returns false if the block is invalid.
     fn block(&mut self, block: &[u8]) -> bool;
 
-    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `seal`.
+    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `seal`, the
+    /// snapshot's descriptor (which is unrelated to the seal of a round).
     fn seal(&mut self, _seal: &SnapshotSeal) -> bool {
         true
     }
@@ -296,7 +300,7 @@ pub fn format_to_join(
     BootstrapInfo { cluster, disks, genesis }: BootstrapInfo,
 ) -> Option<Vec<DiskAction>> {
     let is_unrestored = genesis == configuration.genesis_hash();
-    let nonce = if is_unrestored { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
+    let nonce = if is_unrestored { DiskNonce(random) } else { bootstrap::joining_nonce(*disks.first()?, random) };
     let is_same_genesis = is_unrestored || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
     is_same_genesis.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
 }
@@ -334,7 +338,7 @@ pub struct Journal {
     copies: Vec<StoredRecord>,
     /// For the fresh segment's header: the cut in the old segment.
     cut: u32,
-    /// For the fresh segment's header: the number of records in the old segment's predecessor.
+    /// For the fresh segment's header: the number of records in the segment before the old segment.
     previous_records: Option<u32>,
 
     /// The current segment, the one being created, and the next one once it is ready for use.
@@ -359,7 +363,8 @@ pub struct Journal {
     unsealed_since: Time,
     /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The number of the identity change that raised the level. No further record is written until it is durable.
+    /// The number of the identity change that raised the directory's [level](crate::level). No further record is
+    /// written until that change is durable.
     level_change: Option<u64>,
 
     /// The number of the last record appended. The records of an incarnation are numbered from 1.
@@ -385,7 +390,8 @@ impl Journal {
         Self::open_with(node, genesis, options, disk, &mut |_: &[u8]| true)
     }
 
-    /// Like [`Journal::open`], and passes the state to `replay`. A snapshot that `replay` rejects counts as damaged.
+    /// Like [`Journal::open`], but also passes the stored state to `replay`. A snapshot that `replay` rejects counts as
+    /// damaged.
     pub fn open_with(
         node: NodeId,
         genesis: u64,
@@ -402,8 +408,8 @@ impl Journal {
         let (oldest, newest) = (identity.stored.oldest_segment, identity.stored.newest_segment);
         let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
         let opened = &mut identity.stored.identity;
-        // A record may carry a later epoch than the identity if the node crashed while entering that epoch. Nothing was
-        // promised in that epoch yet.
+        // A record may have a view of a later epoch than the identity's epoch, if the node crashed while entering that
+        // epoch. Nothing was promised in that epoch yet.
         if tail.promised.epoch() == opened.promised.epoch() {
             opened.promised = opened.promised.max(tail.promised);
         }
@@ -428,7 +434,8 @@ impl Journal {
             ..Snapshots::default()
         };
         let mut copies = tail.items;
-        // A `Whole` record does not cover markers that are written after it, so a repaired loss is copied as a barrier.
+        // A `Whole` record declares that the losses before it are repaired. A loss marker that is copied to a later
+        // position would count as unrepaired again, so a repaired loss is copied as a barrier instead.
         for marker in copies.iter_mut().filter(|item| !recovered.loss && **item == StoredRecord::Loss) {
             *marker = StoredRecord::Barrier;
         }
@@ -475,7 +482,7 @@ impl Journal {
         self.identity.is_durable(1)
     }
 
-    /// The identity in memory, which the node must obey. Its promise may not be durable yet.
+    /// The identity in memory. The node must honor its promise, even if that promise is not durable yet.
     pub fn identity(&self) -> &Identity {
         &self.identity.stored.identity
     }
@@ -517,8 +524,8 @@ impl Journal {
         self.level_change.is_some_and(|change| !self.identity.is_durable(change))
     }
 
-    /// Marks this disk as retired: it never opens again. Called when the node turns out to run on an old copy of its
-    /// disk.
+    /// Marks this disk as retired, so that it can never be opened again. Called when the node turns out to run on an
+    /// old copy of its disk.
     pub fn retire(&mut self) -> Ticket {
         self.identity.stored.identity.incarnation = Incarnation::RETIRED;
         Ticket { records: 0, identity: self.identity.record_change() }
@@ -611,8 +618,8 @@ impl Journal {
     }
 
     /// Handles a completed disk operation, and continues any multi-step work in progress: the opening, the switch to
-    /// the next segment, the second half of an identity update. Records that have arrived meanwhile wait for
-    /// [`Journal::flush`]. Returns whether `op` belongs to the journal, or the fault that must stop the node.
+    /// the next segment, or the second half of an identity update. Records that have arrived meanwhile wait for
+    /// [`Journal::flush`]. Returns whether `op` belongs to the journal. An error is a fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
         let Some(file) = self.file_of_op(op) else { return Ok(false) };
         if self.snapshots.complete_read(op, &result) || self.batch_reads.complete(op, &result) {
@@ -690,7 +697,7 @@ impl Journal {
         self.is_disk_blocked && !self.is_volatile()
     }
 
-    /// When the disk was found full, if it still is.
+    /// The time when the disk was first found to be full. `None` if the disk is not full now.
     pub fn full_since(&self) -> Option<Time> {
         self.disk_full.map(|full| full.since)
     }

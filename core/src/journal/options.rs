@@ -1,4 +1,7 @@
-//! Settings of the journal: size of its files, and when a record counts as durable.
+//! Settings of the journal: the size of its files, and when a record counts as durable.
+//!
+//! Each segment file has an *id table* with one *id slot* per record. The slot is a second copy of the record's header,
+//! and identifies the record if the record is corrupted. To *seal* a record means to make its id slot durable.
 
 use crate::time::Span;
 use serde::{Deserialize, Serialize};
@@ -10,10 +13,10 @@ pub struct JournalOptions {
     pub segment_bytes: u64,
     /// Maximum number of records in one segment. Each needs a slot in the id table.
     pub segment_records: u32,
-    /// When an acceptance may be acknowledged.
+    /// When a record counts as durable, so that the acceptance in it may be acknowledged.
     pub seal: Seal,
-    /// How long the journal must be idle before it writes pending id slots on their own. While group commits continue,
-    /// the slots wait four times as long, and are then written with the next group commit.
+    /// How long the journal must be idle before it writes pending id slots in a separate write. While group commits
+    /// continue, the slots wait four times as long, and are then written with the next group commit.
     pub seal_idle: Span,
     /// Whether anything is written to disk.
     pub persistence: Persistence,
@@ -24,16 +27,16 @@ pub struct JournalOptions {
 pub enum Persistence {
     /// Everything is durable before a message that depends on it is sent.
     Durable,
-    /// Nothing is written. A node that stops must never rejoin, because it has forgotten its promises. For benchmarks,
-    /// and for clusters whose operator has explicitly accepted the loss of all data.
+    /// Nothing is written. A node that stops must never rejoin, because it has forgotten its promises. This mode is for
+    /// benchmarks, and for clusters whose operator has explicitly accepted the risk of losing all data.
     None,
 }
 
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// A record is durable once its data is synced. If it is corrupted later, it can be identified by its id slot.
-    /// Making that slot durable takes at most `5 * seal_idle` plus the time of three syncs.
+    /// A record is durable once its data is synced. If the record is corrupted later, its id slot identifies it, but
+    /// only once that slot is durable too. That takes at most `5 * seal_idle` plus the time of three syncs.
     Lazy,
     /// A record is durable only once its id slot, a second copy of its header, is synced too. Even the newest record
     /// can then be identified if it is corrupt, at the price of a second sync.

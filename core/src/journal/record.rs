@@ -1,7 +1,10 @@
 //! The binary format of a journal record.
 //!
-//! A record in the data area is a header and a payload, padded to 8 bytes. Its id slot in the table is a second copy of
-//! the header with another magic number. All integers are little-endian:
+//! A segment file has an id table and a data area. A record in the data area is a header and a payload, padded to a
+//! multiple of 8 bytes. The record's *id slot* in the table is a second copy of the header, with another magic number.
+//! The slots of several group commits are written later, in one write, which is called a *seal*.
+//!
+//! These are the fields of a header, each after its byte offset. All integers are little-endian:
 //!
 //! ```text
 //!  0 magic       4 crc of what follows   8 payload length   12 ordinal in the segment
@@ -47,10 +50,10 @@ pub enum Record {
         index: Index,
         batch: Batch,
     },
-    /// Commits everything up to `index`, using the batches that precede this record. This record needs no sync
-    /// of its own. If an earlier record was lost, this record covers only the indexes recorded after the lost one. So a
-    /// recovered entry that is not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`]
-    /// once it is known to be committed.
+    /// Commits every index up to `index`, with the batches that were recorded before this record. This record needs no
+    /// sync of its own. If an earlier record was lost, this record covers only the indexes that were recorded after the
+    /// loss. So a recovered entry that is not [`super::RecoveredEntry::certain`] must be recorded again as
+    /// [`Record::Committed`] once the entry is known to be committed.
     CommitIndex {
         index: Index,
     },
@@ -70,7 +73,7 @@ pub(super) enum StoredRecord {
     },
     /// A lost record that cannot be identified.
     Loss,
-    /// No later commit index record covers an earlier record.
+    /// Limits `CommitIndex` records: those after the barrier do not commit the batches that were recorded before it.
     Barrier,
 }
 
@@ -147,9 +150,11 @@ pub(super) struct Header {
     pub(super) nonce: DiskNonce,
     pub(super) segment: u64,
     pub(super) offset: u64,
+    /// The number of records before this one in its segment.
     pub(super) ordinal: u32,
-    /// The first and the last ordinal of the record's group commit. Here, "round" means a group commit, not the round
-    /// of a view. In a slot, these fields are the first and the last ordinal of the slot's seal.
+    /// The ordinals of the first and the last record in this record's group commit. The journal calls a group commit a
+    /// *round*, which is unrelated to the round of a view. In an id slot, these fields are instead the first and the
+    /// last ordinal among the slots that were written in the same seal.
     pub(super) round_first: u32,
     pub(super) round_last: u32,
     /// Number of valid records in the previous segment.

@@ -1,10 +1,15 @@
 //! Recovery: reads the log back after a restart, and tells torn records from corrupt ones.
 //!
 //! A *torn* record was being written when the node died. It was never acknowledged, so it is dropped. A *corrupt*
-//! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. Recovery tells
-//! them apart by looking for writes that happen only once a round (a group commit) is durable: the round's id slots, or
-//! a record of a later round. Each header stores the range of records in its round, and each slot stores the range of
-//! records in its seal (the slots that are written together). This makes the distinction exact (H8).
+//! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently.
+//!
+//! Records are written in *rounds* (group commits). Each record also has an *id slot*: a second copy of its header, in
+//! the segment's id table. The slots of several rounds are written later, in one write called a *seal*. A record is
+//! *sealed* once its slot is durable. A record's *ordinal* is its position in its segment.
+//!
+//! Recovery tells torn records from corrupt ones by looking for writes that happen only after a round is durable: the
+//! round's id slots, or a record of a later round. Each header stores the range of records in its round, and each slot
+//! stores the range of records in its seal. These ranges make the distinction exact (H8).
 
 use super::{
     JournalError,
@@ -73,7 +78,7 @@ pub(super) struct Tail {
     /// The first ordinal of the newest segment's last seal. Records from here on might be in the page cache only, or
     /// lack their slots, so they are copied to a fresh segment.
     pub(super) cut: u32,
-    /// Number of records in the segment before the newest, if that is readable.
+    /// Number of records in the segment before the newest, or `None` if that earlier segment is unreadable.
     pub(super) previous_records: Option<u32>,
     /// The surviving records from `cut` onward, in order.
     pub(super) items: Vec<StoredRecord>,
@@ -94,7 +99,7 @@ pub(super) fn read_log(
 ) -> Result<Tail, JournalError> {
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
-    // Each header is read once, because a second read might have another result.
+    // Each header is read once, because a second read might return a different result.
     let (segments, mut readable) = (segments(files, oldest, newest), BTreeMap::new());
     for segment in &segments {
         readable.extend(open_segment(disk, files, nonce, *segment)?.map(|opened| (*segment, opened)));
@@ -105,12 +110,13 @@ pub(super) fn read_log(
         let end = if segment < newest { end_of(disk, following(1), following(2)) } else { SegmentEnd::Open };
         (tail.cut, tail.previous_records, tail.items) = (0, record_count, Vec::new());
         tail.segments.push((segment, Index::ZERO));
-        // A missing segment without records is no loss, with two exceptions. If its successor is missing too, it
-        // represents the whole gap. If its predecessor's end is lost with it, so are that segment's unsealed records.
-        let is_needed =
+        // A missing segment counts as a loss, unless it is known to have had no records. Even then it counts in two
+        // cases. If its successor is missing too, it stands for the whole gap of missing segments. And if it was the
+        // only source of its predecessor's record count, the predecessor's unsealed records are lost with it.
+        let is_loss_if_missing =
             end != SegmentEnd::Exactly(0) || following(1).is_none() || previous_end == Some(SegmentEnd::Lost);
         record_count = readable.get(&segment).map(|opened| read_segment(disk, opened, end, fold, &mut tail));
-        if record_count.is_none() && is_needed {
+        if record_count.is_none() && is_loss_if_missing {
             fold.replay((segment, 0), StoredRecord::Loss);
             tail.items.push(StoredRecord::Loss);
         }
@@ -148,8 +154,8 @@ enum SegmentEnd {
     Exactly(u32),
     /// The number is unknown, but all records were durable and sealed.
     Sealed,
-    /// The successor is missing. Only the sealed records count: an earlier recovery has either copied the others into
-    /// the successor, or dropped them after a torn write, and dropped records must not reappear.
+    /// The successor is missing, so only the sealed records count. An earlier recovery has either copied the unsealed
+    /// records into the successor, or dropped them after a torn write. Dropped records must not reappear.
     Lost,
     /// This is the newest segment, so its last round may be torn.
     Open,
@@ -199,8 +205,8 @@ fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32>
     first.or_else(|| slots.find_map(|ordinal| reader.read_slot(ordinal).header())).map(|header| header.previous_records)
 }
 
-/// Passes a segment's records to the fold. For the newest segment, also keeps those from the cut onward in `tail`.
-/// Returns the number of records in the segment.
+/// Passes a segment's records to `fold`. For the newest segment, also keeps the records from [`Tail::cut`] onward in
+/// `tail`. Returns the number of records in the segment.
 fn read_segment(
     disk: &mut dyn ReadDisk,
     opened: &OpenSegment,
@@ -268,7 +274,7 @@ impl<'a> SegmentReader<'a> {
 
     /// Two upper bounds on the segment's record count. The first comes from the segment's header and its successor. The
     /// second is also limited by the size of the file, which may be truncated.
-    fn counts(&self) -> (u32, u32) {
+    fn record_count_bounds(&self) -> (u32, u32) {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
             SegmentEnd::Sealed | SegmentEnd::Lost | SegmentEnd::Open => self.header.records,
@@ -281,7 +287,7 @@ impl<'a> SegmentReader<'a> {
     /// its header, a corrupt one as an unknown record or a loss. Returns the number of records in the segment that
     /// precede the first torn one.
     fn read(&mut self, mut visit: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
-        let (count, count_in_file) = self.counts();
+        let (count, count_in_file) = self.record_count_bounds();
         let mut next_offset = Some(self.header.data_offset());
         for ordinal in 0..count_in_file {
             let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
@@ -310,7 +316,7 @@ impl<'a> SegmentReader<'a> {
     /// Reads the id table. Finds the newest seal that has a readable slot, and returns that seal's first ordinal. Every
     /// earlier record is durable and sealed.
     fn read_table(&mut self) -> u32 {
-        let (mut last_seal_start, (_, limit)) = (0, self.counts());
+        let (mut last_seal_start, (_, limit)) = (0, self.record_count_bounds());
         for ordinal in 0..limit {
             let slot = self.read_slot(ordinal);
             if slot == Slot::Blank {

@@ -1,12 +1,12 @@
-//! The seal of a disk: a promise that its member never votes again. It is unrelated to the seal of a group commit or of
-//! a snapshot.
+//! The seal of a disk: a mark that prevents the disk's member from ever voting again. It is unrelated to the seal of a
+//! group commit or of a snapshot.
 //!
 //! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If the
 //! members on those disks could vote afterwards, the old cluster might keep running beside the new one. So the identity
 //! file is replaced by a sealed one, which every version of Ios refuses to open. The sealed file has two parts:
 //!
 //! ```text
-//! the six slots of the identity, with the seal's magic number in each | a block with the time of the last write
+//! the six slots (copies) of the identity, each with the seal's magic number | a block with the time of the last write
 //! ```
 //! One operation replaces the file, so sealing is atomic. A seal is permanent.
 
@@ -30,7 +30,8 @@ pub fn seal(disk: &mut dyn ReadDisk, last_write_unix_ns: Option<u64>) -> Result<
     if is_sealed(&image) {
         return Ok(None);
     }
-    // A retired disk is an old copy that lacks later votes, so recovery must not use it.
+    // A retired disk is an outdated copy that the cluster has refused. It lacks later votes, so recovery must not use
+    // it.
     if choose(&image)?.stored.identity.incarnation == Incarnation::RETIRED {
         return Err(JournalError::Retired);
     }

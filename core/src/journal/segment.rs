@@ -1,11 +1,12 @@
-//! The layout of a segment file, and its header.
+//! The layout of a segment (one file of the journal), and its header. A *slot* in the id table holds a second copy of a
+//! record's header. A record's *ordinal* is its position in the segment. The diagram gives sizes in bytes.
 //!
 //! ```text
 //! header   the same header again   id table: one slot per record   data area: records
 //! 4096     4096                    rounded up to 4096              the rest
 //! ```
-//! The header is written once, when the file is created or reused. It is stored twice, in different disk blocks, so
-//! that one flipped bit does not lose every record of the segment.
+//! The segment's header is written once, when the file is created or reused. It is stored twice, in different disk
+//! blocks, so that one flipped bit does not lose every record of the segment.
 
 use super::{
     block::{self, BLOCK_BYTES, Block},
@@ -71,19 +72,21 @@ pub(super) struct SegmentHeader {
     pub(super) records: u32,
     /// Size of the file in bytes.
     pub(super) size: u64,
-    /// Set in the first segment of an incarnation.
+    /// `Some` only in the first segment of an incarnation.
     pub(super) begin: Option<IncarnationStart>,
 }
 
 /// How the first segment of an incarnation continues the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct IncarnationStart {
-    /// This segment replaces the previous segment's records from this ordinal on.
+    /// An ordinal in the previous segment. The records from that ordinal on are superseded by their copies in this
+    /// segment.
     pub(super) cut: u32,
-    /// Number of records in the segment before the previous one. Each record of the previous segment states that number
+    /// Number of records in segment N - 2, where N is this segment. Each record of segment N - 1 states that number
     /// too, so this field is needed only if none of those records is readable.
     pub(super) previous_records: Option<u32>,
-    /// Number of records that were copied here, with their slots, before this segment was added to the identity file.
+    /// Number of records that were copied into this segment, with their slots, when the journal was opened. They were
+    /// copied before this segment was added to the identity file.
     pub(super) copies: u32,
 }
 

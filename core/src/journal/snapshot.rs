@@ -8,16 +8,16 @@
 //! ```
 //! The *stream* is the content of the snapshot: the bytes that the caller writes, and gets back.
 //!
-//! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. The identity is a safer place for the seal than the file's name or the file itself, because the
-//! identity has six copies and survives the corruption of four. So a damaged snapshot is never mistaken for an
-//! unfinished one. The same write that makes the snapshot valid also lists the oldest segment still needed. Before that
-//! write, the snapshot file is a leftover that the next opening removes; after that write, older segments are removed
-//! or reused. So a crash between any two disk operations leaves either the old log, or the snapshot and the log that
-//! follows the snapshot.
+//! The *seal* of a snapshot ([`SnapshotSeal`]) holds its index, state hash and length, and a checksum over all blocks.
+//! A snapshot is valid once the identity file (*the identity* for short) contains its seal. The identity is a safer
+//! place for the seal than the file's name or the file itself, because the identity has six copies and survives the
+//! corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that makes the
+//! snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file is a leftover that
+//! is removed when the journal is next opened; after that write, older segments are removed or reused. So a crash
+//! between any two disk operations leaves either the old log, or the snapshot and the log that follows the snapshot.
 //!
 //! A segment is dropped only if all its records are at or below the snapshot's index. Dropping a segment does not lose
-//! the promises in its headers, because the identity has those promises too. A *loss* in a segment (see
+//! the promises in its headers, because the identity has those promises too. A *loss* (a lost record, see
 //! [`super::recovery`]) may concern any index, so no segment is dropped until every loss is repaired, and the repair is
 //! durable.
 //!
@@ -88,7 +88,7 @@ pub(super) struct Draft {
     blocks: u64,
     /// The write in progress.
     op: Option<OpId>,
-    /// The number of the identity change that seals the snapshot.
+    /// The sequence number of the change that adds the seal to the identity file. `None` until sealing starts.
     seal_change: Option<u64>,
     /// The file of the previous snapshot.
     replaced_file: Option<FileId>,
@@ -116,7 +116,7 @@ impl Draft {
         let full_blocks_bytes = self.blocks * u64::from(self.seal.block);
         assert!(
             self.seal.length == full_blocks_bytes && data.len() <= self.seal.block as usize,
-            "only the last block is short"
+            "only the last block may be shorter than the block size, and none may be longer"
         );
         let (offset, bytes) = (offset_of(&self.seal, self.blocks), frame(&self.seal, self.blocks, data));
         self.seal.length += data.len() as u64;
@@ -172,7 +172,8 @@ pub(super) enum LossStatus {
     #[default]
     None,
     Unrepaired,
-    /// The losses are repaired. The value is the number of the `Whole` record, which marks the end of the repair.
+    /// The losses are repaired. The value is the sequence number of the `Whole` record, which marks the end of the
+    /// repair.
     Repaired(u64),
 }
 
@@ -186,7 +187,7 @@ impl Snapshots {
         draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
     }
 
-    /// Handles a completed block read, and returns whether `op` was one. A failed read never stops the node.
+    /// Handles a completed block read. Returns false if `op` was not a block read. A failed read never stops the node.
     pub(super) fn complete_read(&mut self, op: OpId, result: &DiskResult) -> bool {
         let Some(position) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
         let (_, seal, number) = self.reads.swap_remove(position);
@@ -203,8 +204,9 @@ impl Snapshots {
         true
     }
 
-    /// Handles an operation that failed because the disk is full. Abandons the snapshot that `op` was writing, or
-    /// retries a removal later. Returns whether `op` was an operation on a snapshot or an obsolete file.
+    /// Handles an operation that failed because the disk is full. If `op` was writing a snapshot, that snapshot is
+    /// abandoned. If `op` was a removal, it is retried later. Returns whether `op` was an operation on a snapshot or an
+    /// obsolete file.
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
             self.to_remove.push_back(file_of(&draft.seal));
@@ -251,8 +253,7 @@ impl Snapshots {
         self.to_remove.extend(surplus.into_iter().map(FileId::Segment));
     }
 
-    /// The oldest segment with a record above `index`, or the segment `current` if no earlier segment has such a
-    /// record.
+    /// The oldest segment with a record above `index`. Falls back to `current`, the segment that is being written.
     fn oldest_above(&self, index: Index, current: u64) -> u64 {
         let above = self.segments.iter().find(|(_, highest)| *highest > index);
         above.map_or(current, |(segment, _)| *segment)

@@ -1,4 +1,8 @@
 //! The journal's writer: group commits, id slots, the switch to the next segment, and the writes at start-up.
+//!
+//! A *round* is one group commit. The *id slot* of a record is a second copy of its header, written in a later round.
+//! Writing the slots *seals* their records. The *identity* is the file that names the newest segment. The
+//! [parent module](super) explains the design.
 
 use super::{
     Journal,
@@ -33,7 +37,8 @@ pub(super) enum WriterStage {
     RestoringIdentity,
     /// The first segment of this incarnation is being created.
     Creating,
-    /// The recovered records, starting at the last seal, are being copied into this incarnation's first segment.
+    /// The recovered records of the last seal, and all later ones, are being copied into this incarnation's first
+    /// segment.
     Copying,
     /// The identity is being updated to point to the new segment. `change` is the number of that identity change.
     UpdatingIdentity { change: u64 },
@@ -47,9 +52,9 @@ pub(super) enum WriterStage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
-    /// The maximum number of records that it can hold.
-    records: u32,
-    /// The size of its file in bytes.
+    /// The maximum number of records that the segment can hold.
+    records_max: u32,
+    /// The size of the segment's file in bytes.
     size: u64,
     /// Number of valid records in the previous segment.
     previous_records: u32,
@@ -78,7 +83,7 @@ pub(super) struct Round {
     segment: u64,
     /// Number of appended records that become durable with this write.
     records: u64,
-    /// How many of the journal's records will be sealed when this write completes, including those sealed earlier.
+    /// The total number of sealed records once this write has completed, including those sealed earlier.
     sealed_records: u64,
     bytes: usize,
     /// The headers of the records in this write, to be written as slots later.
@@ -113,7 +118,7 @@ impl Segment {
     fn of(header: &SegmentHeader) -> Self {
         Self {
             number: header.segment,
-            records: header.records,
+            records_max: header.records,
             size: header.size,
             previous_records: header.begin.map_or(0, |begin| begin.cut),
             next_ordinal: 0,
@@ -122,17 +127,18 @@ impl Segment {
         }
     }
 
-    fn has_room(&self, ordinals: u64, bytes: u64) -> bool {
-        u64::from(self.next_ordinal) + ordinals <= u64::from(self.records) && self.next_offset + bytes <= self.size
+    fn has_room(&self, record_count: u64, bytes: u64) -> bool {
+        u64::from(self.next_ordinal) + record_count <= u64::from(self.records_max)
+            && self.next_offset + bytes <= self.size
     }
 
     /// Whether half of the slots or half of the data area is used. Then it is time to create the next segment.
     fn is_half_full(&self) -> bool {
-        self.next_ordinal >= self.records / 2 || self.next_offset >= self.size / 2 + self.data_offset() / 2
+        self.next_ordinal >= self.records_max / 2 || self.next_offset >= self.size / 2 + self.data_offset() / 2
     }
 
     fn data_offset(&self) -> u64 {
-        super::segment::data_offset(self.records)
+        super::segment::data_offset(self.records_max)
     }
 }
 
@@ -271,7 +277,7 @@ impl Journal {
     }
 
     /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
-    /// segment is used if it has room for the first staged record.
+    /// segment is used if it has room for the first staged record (the oldest one that waits for a round).
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
         let next_segment_fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
@@ -279,12 +285,13 @@ impl Journal {
             self.create_next_segment(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
-            self.start_round(now, 0, out);
+            self.write_round(now, 0, out);
         }
         if next_segment_fits && self.round.is_none() {
-            let Segment { number, next_ordinal: previous_records, highest_index, records, size, .. } = *self.segment();
+            let Segment { number, next_ordinal: previous_records, highest_index, records_max, size, .. } =
+                *self.segment();
             self.snapshots.segments.push((number, highest_index));
-            if self.has_standard_size(records, size) {
+            if self.has_standard_size(records_max, size) {
                 self.snapshots.reusable.push_back(number);
             }
             self.segment = self.next_segment.take().map(|next| Segment { previous_records, ..next });
@@ -292,7 +299,7 @@ impl Journal {
         }
     }
 
-    /// Whether [`Journal::flush`] would start a round. Commit index records alone do not need one.
+    /// Whether [`Journal::flush`] would start a round. Commit index records alone do not cause a round.
     pub(super) fn wants_round(&self) -> bool {
         let must_seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
         let has_urgent_work = self.last_urgent > self.submitted || must_seal_now;
@@ -313,12 +320,12 @@ impl Journal {
             self.stage = WriterStage::Rolling { since: now };
             self.proceed(now, out);
         } else {
-            self.start_round(now, fitting_count, out);
+            self.write_round(now, fitting_count, out);
         }
     }
 
     /// Writes the first `count` staged records, and the unwritten slots of earlier rounds if they are due.
-    fn start_round(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
+    fn write_round(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
         assert!(self.round.is_none(), "one round at a time");
         let mut staged = core::mem::take(&mut self.staged);
         let items = &staged[..count];
@@ -340,8 +347,8 @@ impl Journal {
         self.deferred_since = None;
     }
 
-    /// Whether a round that starts now also writes the unwritten slots. It always does if no ticket is waiting for
-    /// the round.
+    /// Whether a round that starts now also writes the unwritten slots. It always does if no [`super::Ticket`]
+    /// depends on the round, because then the slower write delays nobody.
     fn wants_seal(&self, now: Time) -> bool {
         let has_no_waiter = self.last_urgent <= self.submitted;
         let is_seal_due = self.unsealed_since + self.options.seal_delay_under_load() <= now

@@ -55,8 +55,8 @@ pub enum Body<P = Bytes> {
     /// Asks for the node's id and its leader.
     Hello,
     /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
-    /// connection, with the name of its program, and sends no other request until it has the answer. Unless the tag is
-    /// [`ANNOUNCEMENT`], the node also announces later changes of the members on this connection.
+    /// connection, with the name of its program, and sends no other request until it has the answer. The node also
+    /// announces later changes of the members on this connection, unless the request's tag is [`ANNOUNCEMENT`].
     Members,
     /// Opens a session.
     Register,
@@ -88,8 +88,8 @@ pub enum Body<P = Bytes> {
     Inquire {
         request: RequestKey,
     },
-    /// Suggests an election, because the client's requests fail. If the node has not heard from its leader either, it
-    /// starts a pre-vote now. The response is [`ClientResponse::Done`] in any case.
+    /// Suggests an election, because the client's requests fail. If the node has not heard from its leader recently,
+    /// the node starts a pre-vote now. The response is [`ClientResponse::Done`] in any case.
     Suggest,
     /// Watches keys. The member answers with [`ClientResponse::Events`], now and after each change, until the watch
     /// ends or is refused. The tag identifies the watch in all further messages, and must be unique among the watches
@@ -137,15 +137,15 @@ pub enum Admin {
     /// this request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
-        /// Make the change even if, afterwards, the failure of a new disk would stop the cluster.
+        /// Make the change even if the cluster would then stop when one of the disks that the change adds fails.
         force: bool,
     },
     /// Asks for a snapshot whose index is at least `above`, for a backup. A node that has no such snapshot starts to
     /// take one. The node responds with [`ClientResponse::Snapshot`] at once, without waiting for the snapshot, so the
     /// client repeats the request until the snapshot exists.
     Snapshot { above: Index },
-    /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
-    /// response is [`ClientResponse::Snapshot`].
+    /// Asks for a block of the snapshot that `seal` identifies. If the node has replaced that snapshot, or the block is
+    /// damaged, the response is [`ClientResponse::Snapshot`] instead of the block.
     SnapshotBlock { seal: SnapshotSeal, number: u64 },
     /// Asks this node to collect the answers of all members about a topic.
     Survey(Topic),
@@ -275,7 +275,7 @@ pub enum ClientResponse<P = Bytes> {
         node: NodeId,
         /// The node's cluster; `None` until the cluster is bootstrapped.
         cluster: Option<ClusterInfo>,
-        /// The client address of each member, as far as this node knows. Only drivers interpret them. See
+        /// The client address of each member, as far as this node knows. Only drivers interpret these addresses. See
         /// [`is_address`](super::is_address).
         members: BTreeMap<NodeId, String>,
     },
@@ -321,8 +321,8 @@ pub enum ClientResponse<P = Bytes> {
         /// registrations, can be pending.
         is_pending: bool,
     },
-    /// The response to `Survey`. A node leaves the payload empty. The node's driver holds the response back, and fills
-    /// in the payload.
+    /// The response to `Survey`. The node leaves the payload empty. Its driver holds the response back until it has
+    /// collected the members' answers, and puts them into the payload.
     Survey { tag: u64, payload: P },
 }
 
@@ -368,6 +368,7 @@ impl<P> ClientResponse<P> {
 /// A snapshot that a client can copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DurableSnapshot {
+    /// The metadata that identifies the snapshot.
     pub seal: SnapshotSeal,
     /// The revision of the state in the snapshot.
     pub revision: Revision,
@@ -396,7 +397,7 @@ impl ClusterInfo {
 /// The tag of a response that a node sends unsolicited. It is meant for all clients on the connection.
 pub const ANNOUNCEMENT: u64 = 0;
 
-/// The reason why a request was refused.
+/// The reason why a request was refused. "Not queued" means that this attempt was never proposed, so it has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
     /// Not queued: the node does not lead.
@@ -404,7 +405,7 @@ pub enum Refusal {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// Not queued: the node has not finished opening.
+    /// Not queued: the node is still starting.
     NotReady,
     /// Not queued: too many requests are waiting.
     Overloaded {

@@ -2,7 +2,7 @@
 //!
 //! New variants are added only at the end of an enum, so that consecutive versions of Ios understand each other. The
 //! types are generic over the payload. In memory, the payload is a [`Batch`](crate::batch::Batch) or
-//! [`Bytes`](bytes::Bytes). In an encoded header, the payload's length takes its place.
+//! [`Bytes`](bytes::Bytes). In an encoded header, the payload is replaced by its length.
 
 mod client;
 mod peer;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// A message from one member to another.
+/// A message from one member to another. `P` is the type that represents a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PeerMessage<P = Batch> {
     /// The first message on every link, repeated until answered: the sender's id, disk and incarnation.
@@ -85,8 +85,9 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         /// The number of the acknowledged heartbeat. The message also acknowledges all earlier heartbeats.
         round: u64,
-        /// Set if the sender's log is incomplete or has an unreadable record: everything up to here must be committed
-        /// to repair the log. Zero means that the sender is waiting for a snapshot, and so cannot lead.
+        /// Set if the sender's log is incomplete or has an unreadable record. To repair the log, everything up to this
+        /// index must be committed. The special value `Some(Index::ZERO)` means that the sender is waiting for a
+        /// snapshot, and so cannot lead.
         incomplete_until: Option<Index>,
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
@@ -133,7 +134,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         outcome: ForwardOutcome,
     },
-    /// Asks how far the receiver's log extends, for a quorum read.
+    /// Asks for the receiver's high-water mark, that is, how far its log extends. Used for a quorum read.
     HighWaterAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
@@ -151,7 +152,7 @@ pub enum PeerMessage<P = Batch> {
     },
     /// The sender has stopped leading, and asks the receiver to start a candidacy now, without a pre-vote.
     Transfer {
-        /// The view that it led.
+        /// The view that the sender led.
         view: View,
     },
     /// The sender has lost its state, and asks for a snapshot.
@@ -160,12 +161,14 @@ pub enum PeerMessage<P = Batch> {
         above: Index,
     },
     /// Offers the sender's newest snapshot, because the entries that the receiver asked for have been compacted away.
+    /// The *seal* is the metadata that identifies the snapshot.
     SnapshotOffer { seal: SnapshotSeal },
     /// Asks for block `next` of a snapshot. All blocks before it are durable at the member that asks.
     SnapshotAck { seal: SnapshotSeal, next: u64 },
     /// One block of a snapshot.
     SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },
-    /// The leader reports that the receiver's state differed from that of the leader and a majority of the members.
+    /// The leader reports that the receiver's state differed from the state on which the leader and a majority of the
+    /// members agree.
     Diverged {
         /// The index after which the states were compared.
         index: Index,
@@ -174,7 +177,7 @@ pub enum PeerMessage<P = Batch> {
     },
     /// The sender has transferred its leadership, and releases its lease.
     Released {
-        /// The view that it led.
+        /// The view that the sender led.
         view: View,
     },
     /// Read index: asks the leader up to which index the log must be applied to serve a read that arrives now.
@@ -186,8 +189,8 @@ pub enum PeerMessage<P = Batch> {
     ReadIndex {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// The index, confirmed by a phase 2 quorum or a lease after the request had arrived; `None` if the sender does
-        /// not lead.
+        /// The read index. A phase 2 quorum or a lease confirmed it after the request had arrived. `None` if the sender
+        /// does not lead.
         index: Option<Index>,
     },
     /// Reports the sender's start-up settings. Sent once on each link.
@@ -271,7 +274,8 @@ pub struct ForwardOptions {
     pub timeouts: Vec<u32>,
 }
 
-/// A disk's progress in the log, and whether it is waiting to become a voter.
+/// The progress of the sender's disk in the log, and whether that disk is waiting to become a voter. A vote belongs to
+/// a disk (a data directory), not just to a member id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub disk: DiskNonce,
@@ -300,7 +304,8 @@ pub enum ForwardOutcome {
         /// Number of consecutive commands.
         count: u32,
     },
-    /// The leader will not report an index for some of the commands. They may be executed anyway.
+    /// The leader refused some of the commands, and will not report an index for them. The refusal is no guarantee
+    /// that they will not be executed.
     Refused { first: u32, count: u32 },
     /// Some of the commands were refused because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Span },
@@ -337,8 +342,8 @@ impl PeerMessage {
         }
     }
 
-    /// Whether the message travels in the bulk lane of a [link](crate::wire::Outbox): it may be large, or must not
-    /// overtake a large one.
+    /// Whether the message travels in the bulk lane of a [link](crate::wire::Outbox). That lane is for messages that
+    /// may be large, or that must not overtake a large message.
     pub fn is_bulk(&self) -> bool {
         match self {
             PeerMessage::Forward { forward_options, .. } => !forward_options.is_urgent,
@@ -356,7 +361,8 @@ impl PeerMessage {
 }
 
 impl<P> PeerMessage<P> {
-    /// Whether the message is about committed entries only, so that disks without a vote may send and receive it.
+    /// Whether the message is about committed entries only, so that learners (members without a vote) may send and
+    /// receive it.
     pub fn is_allowed_for_learners(&self) -> bool {
         matches!(
             self,
@@ -436,7 +442,7 @@ pub struct Hello {
     pub complete: bool,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
-    /// Whether the sender asks for an answer: it waits for the receiver's `Hello`.
+    /// Whether the sender asks for an answer, because it is still waiting for the receiver's `Hello`.
     pub answer: bool,
 }
 
@@ -455,7 +461,8 @@ pub enum LinkRefusal {
     Disk,
     /// A later incarnation of the same disk is known: the node runs on an old copy, or two processes use one directory.
     Incarnation,
-    /// The voter with this id has another disk, and is connected. The field is the epoch of the refusing member.
+    /// The id is taken: a voter with the same id but another disk is connected. The field is the epoch of the refusing
+    /// member.
     Taken(Epoch),
 }
 
@@ -529,7 +536,7 @@ impl PromiseEntry {
 /// A record whose payload is lost, while its header is readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Unknown {
-    /// The view in which it was accepted.
+    /// The view in which the batch was accepted.
     pub view: View,
     pub digest: Digest,
     /// Whether the batch was known to be committed.

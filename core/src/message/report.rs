@@ -60,7 +60,7 @@ impl fmt::Display for Role {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub node: NodeId,
-    /// The number of the node's current run.
+    /// Counts the starts of the node's process.
     pub incarnation: Incarnation,
     /// The cluster's id, once it is bootstrapped.
     pub cluster: Option<ClusterId>,
@@ -99,7 +99,7 @@ pub struct Report {
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Number of commands that wait to be proposed.
     pub queued: Utilization,
-    /// Number of batches in the node's log.
+    /// Number of batches that the node keeps in its log.
     pub kept: Utilization,
     /// Bytes of those batches.
     pub kept_bytes: Utilization,
@@ -124,7 +124,7 @@ pub struct Usage {
     pub leases: u64,
     /// The alarms that operators have raised.
     pub alarms: Vec<Alarm>,
-    /// Only [`extended_report`] encodes it.
+    /// The latest backup. Only [`extended_report`] encodes this field.
     #[serde(skip)]
     pub backup: Option<LastBackup>,
 }
@@ -132,8 +132,9 @@ pub struct Usage {
 /// The latest backup, as reported to the cluster by the program that took it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// The time of the backup. It is unknown as long as `ios backup --follow` has not stored anything.
+    /// The time of the backup. It is [`UnixTime::UNKNOWN`] until `ios backup --follow` has stored something.
     pub time: UnixTime,
+    /// When the next backup counts as overdue; `None` if no warning is wanted.
     pub overdue_at: Option<UnixTime>,
 }
 
@@ -145,9 +146,9 @@ pub mod extended_report {
     use core::borrow::Borrow;
     use serde::{Deserializer, Serializer};
 
-    /// A client asks for the extension by using this tag in its request. Older members accept such a request too. Other
-    /// requests get no extension, because old clients may still run after an upgrade, and they reject a report with an
-    /// extension.
+    /// A client asks for the extension by using this tag in its request. Older members accept such a request too. A
+    /// request with any other tag gets no extension, because old clients may still run after an upgrade, and they
+    /// reject a report with an extension.
     pub const TAG: u64 = 1;
 
     pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -159,8 +160,8 @@ pub mod extended_report {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>, R: From<Report>>(deserializer: D) -> Result<R, D::Error> {
-        let (mut report, Tail(is_extended), Tail(extension)): (Report, _, _) = Deserialize::deserialize(deserializer)?;
-        match (is_extended, extension) {
+        let (mut report, Tail(marker), Tail(extension)): (Report, _, _) = Deserialize::deserialize(deserializer)?;
+        match (marker, extension) {
             (None, _) => {}
             (Some(1_u8), Some(extension)) => (report.usage.backup, report.host.future_time) = extension,
             _ => return Err(serde::de::Error::custom("invalid extension of a report")),
@@ -213,11 +214,11 @@ pub struct Launch {
     pub start: String,
     /// A shell command that shuts the member down.
     pub stop: String,
-    /// The absolute path of its configuration file; empty if it has none.
+    /// The absolute path of the member's configuration file; empty if the member has none.
     pub config: String,
-    /// The absolute path of its data directory.
+    /// The absolute path of the member's data directory.
     pub data: String,
-    /// Its client address according to its own configuration, as `host:port`.
+    /// The member's client address according to its own configuration, as `host:port`.
     pub client: String,
 }
 
@@ -277,10 +278,9 @@ pub struct Host {
     pub files: Utilization,
     /// Whether the data directory accepts writes.
     pub storage: Storage,
-    /// Set if the node's peer address is a loopback address, although other members are on other machines. The text is
-    /// that address.
+    /// The node's peer address, if it is a loopback address although other members are on other machines.
     pub loopback: Option<String>,
-    /// How long writes have waited without the log advancing.
+    /// How long writes have been pending while the applied index has not advanced.
     pub commit_wait: Span,
     /// Bytes of incomplete requests and unsent answers, in all protocols.
     pub client_memory: Utilization,
@@ -288,7 +288,8 @@ pub struct Host {
     pub refusals: Refusals,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
-    /// The time of day in the replicated state, if it is far ahead of this clock. Only [`extended_report`] encodes it.
+    /// The time of day in the replicated state, if that time is far ahead of this machine's clock. Only
+    /// [`extended_report`] encodes this field.
     #[serde(skip)]
     pub future_time: Option<UnixTime>,
 }
@@ -313,9 +314,10 @@ pub struct Certificate {
     pub not_after: u64,
     /// Set if the certificate files on disk have changed, but could not be loaded. The text says why.
     pub reload_error: Option<String>,
-    /// Whether its extended key usage allows server authentication.
+    /// Whether the certificate's extended key usage allows server authentication.
     pub is_for_servers: bool,
-    /// A defect of the loaded certificate files that may make some clients fail. Dates and key usage are not covered.
+    /// A defect of the loaded certificate files that may make some clients fail. Problems with the dates or the key
+    /// usage are reported in the other fields instead.
     pub defect: Option<String>,
 }
 
@@ -327,9 +329,10 @@ pub enum Storage {
     Writable,
     /// There is no space or quota left for the files that the member needs.
     Full,
-    /// Its file system is mounted read-only.
+    /// The directory's file system is mounted read-only.
     ReadOnly,
-    /// The operating system lacks another resource, such as memory or file descriptors. The text is its error message.
+    /// The operating system lacks another resource, such as memory or file descriptors. The text is the system's error
+    /// message.
     Shortage(String),
     /// An operation on the file system has been hanging for ten seconds.
     Silent,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The maximum size of a snapshot block in bytes. It is limited because a block is sent in the header of a message.
 pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
 
-/// Identifies a snapshot and proves that it is complete.
+/// A snapshot's *seal*: the metadata that identifies the snapshot. With the length and the checksum, a reader can
+/// verify that a copy of the snapshot is complete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SnapshotSeal {
     /// The last log index that the snapshot covers.

@@ -1,6 +1,7 @@
 //! Surveys: on behalf of a client, one member asks all members about facts that only their drivers know.
 //!
-//! The node only admits the client's request. The drivers exchange these messages, and encode the answers.
+//! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
+//! exchange these messages, and encode the answers.
 
 use crate::caller::Caller;
 use alloc::vec::Vec;
@@ -8,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Topic {
-    /// The busiest clients and prefixes.
+    /// The busiest clients and key prefixes.
     Top,
     /// Connections and watches.
     Clients,
-    /// The report and the load of each member. Only a member can start this survey. A client that requests it
+    /// The status report and the load of each member. Only a member can start this survey. A client that requests it
     /// gets an empty payload.
     Overview,
 }

@@ -1,7 +1,8 @@
 //! Notifies connected clients when the members or their addresses change.
 //!
 //! A client asks for the addresses when it connects. While it stays connected to one member, all other members may
-//! move or be replaced. Without announcements, the client would then know no valid address when that member fails.
+//! move or be replaced. Without these *announcements*, the client would know no valid address when its own member
+//! fails.
 
 use super::Node;
 use crate::{

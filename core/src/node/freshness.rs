@@ -1,10 +1,12 @@
 //! Decides whether a node's local state is fresh enough to authorize reads.
 //!
-//! Stale reads, watches and backups need no leader, so they are checked against rights that may be stale:
+//! Stale reads, watches and backups need no leader, so they are authorized with the member's local copy of the access
+//! rights. That copy may be outdated in two cases:
 //! - A member with a new disk replays the log from the start, where authentication is still off. So the member serves
 //!   no data until it has caught up.
 //! - A partitioned member misses password changes and revocations, so it trusts its copy of the rights only for a
-//!   bounded time. Operators are exempt from that bound, so that they can diagnose the member.
+//!   bounded time. Operators (callers with the right to monitor) are exempt from that bound, so that they can diagnose
+//!   the member.
 
 use super::Node;
 use crate::{
@@ -16,7 +18,7 @@ use crate::{
 };
 
 /// How long a member without a leader keeps trusting its local copy of the rights.
-const OLD_RIGHTS_TIMEOUT: Span = Span::secs(60);
+const LOCAL_RIGHTS_TIMEOUT: Span = Span::secs(60);
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Freshness {
@@ -54,7 +56,7 @@ impl<S: Service> Node<S> {
         if !service.auth_status().is_enabled {
             return self.is_catching_up();
         }
-        self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > OLD_RIGHTS_TIMEOUT)
+        self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > LOCAL_RIGHTS_TIMEOUT)
             && caller.principal() != Principal::Member
             && service.authorize(caller, Action::Use(Right::Monitor)).is_err()
     }

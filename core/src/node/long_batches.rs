@@ -10,14 +10,14 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Other members may execute a batch later than this node, and more slowly. Their grace period is this multiple of the
-/// execution time that this node measured.
+/// Other members may execute a batch later than this node, and more slowly. So after this node has executed a long
+/// batch, their silence is tolerated for this multiple of the measured execution time.
 const GRACE_FACTOR: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct LongBatches {
     /// The last index whose execution time has been estimated.
-    estimated: Index,
+    estimated_through: Index,
     /// Long batches that were still unexecuted at the last check, with their estimated execution times.
     pending: VecDeque<(Index, Span)>,
     /// Until this time, other members may still be executing the batches that this node has finished.
@@ -25,8 +25,9 @@ pub(super) struct LongBatches {
 }
 
 impl LongBatches {
-    pub fn above(estimated: Index) -> Self {
-        Self { estimated, pending: VecDeque::new(), grace_until: Time::ZERO }
+    /// Tracks only the batches above `index`.
+    pub fn above(index: Index) -> Self {
+        Self { estimated_through: index, pending: VecDeque::new(), grace_until: Time::ZERO }
     }
 }
 
@@ -36,22 +37,22 @@ impl<S: Service> Node<S> {
     pub(super) fn estimate_execution(&mut self) {
         let (log, batches) = (self.replica.log(), &mut self.long_batches);
         let pending_before = batches.pending.len();
-        for index in (batches.estimated.max(self.applied).next().0..=log.last().0).map(Index) {
+        for index in (batches.estimated_through.max(self.applied).next().0..=log.last().0).map(Index) {
             let Some((_, batch)) = &log.at(index).accepted else { continue };
             let requests = &mut batch.commands_with_callers().filter_map(|(caller, it)| Some((caller, it.payload()?)));
             let time = batch.stamp().map(|stamp| self.machine.service().execution_time(stamp.time, requests));
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }
-        batches.estimated = log.last();
+        batches.estimated_through = log.last();
         if batches.pending.len() > pending_before {
             self.update_pause(self.now);
         }
     }
 
     /// Called at the start of each step. The node has no clock, so the execution of a long batch shows only as a gap
-    /// between the times of two steps. The driver may pass an old time with the next inputs, but an
-    /// [`Input::Wake`](crate::Input::Wake) always carries a fresh one. So the longest gap up to the next `Wake` counts
-    /// as the execution time.
+    /// between the times of two steps. The inputs that follow the execution may still carry a time from before it, but
+    /// an [`Input::Wake`](crate::Input::Wake) always carries the current time. So the longest gap up to the next `Wake`
+    /// counts as the execution time.
     #[inline]
     pub(super) fn measure_execution(&mut self, now: Time, is_wake: bool) {
         let batches = &mut self.long_batches;
@@ -64,6 +65,7 @@ impl<S: Service> Node<S> {
         }
     }
 
+    /// Tells the replica for how long members may be silent because they execute long batches.
     fn update_pause(&mut self, now: Time) {
         let LongBatches { pending, grace_until, .. } = &self.long_batches;
         let estimate = pending.iter().fold(0_u64, |sum, (_, time)| sum.saturating_add(time.0));

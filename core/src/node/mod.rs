@@ -86,7 +86,7 @@ pub enum OpenError {
     Promise(View),
     /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
     Configuration,
-    /// The cluster's level is higher than the node's options permit.
+    /// The cluster's level (the version of its log format) is higher than the node's options permit.
     Level(u32),
 }
 
@@ -110,15 +110,12 @@ impl fmt::Display for OpenError {
                  too much of the log is gone. {KEEP_ADVICE}"
             ),
             OpenError::Promise(view) => {
-                write!(
-                    f,
-                    "a vote for view {view} is recorded, which is impossibly high: the file is damaged. {KEEP_ADVICE}"
-                )
+                write!(f, "a vote is recorded for the impossibly high view {view}: the file is damaged. {KEEP_ADVICE}")
             }
             OpenError::Level(level) => write!(
                 f,
-                "this data directory has level {level} for good, because its cluster was upgraded; run a version that \
-                 supports it, without the setting `level`"
+                "this data directory has level {level} for good, because its cluster was upgraded; run a version of \
+                 Ios that supports this level, and do not use the setting `level`"
             ),
             OpenError::Configuration => {
                 write!(f, "the stored configuration of the current epoch is invalid. {KEEP_ADVICE}")
@@ -159,8 +156,9 @@ pub struct Node<S> {
     snapshotter: Option<Snapshotter>,
     /// The state that is being restored from a peer's snapshot.
     restorer: Option<Restorer<S>>,
-    /// The restored state once it is complete, while its snapshot is being sealed.
+    /// The restored state once it is complete, while its snapshot is being sealed (made durable).
     restored: Option<(Machine<S>, ConfigurationHistory)>,
+    /// The revision of the latest durable snapshot.
     durable_snapshot_revision: Revision,
     /// The revision of the snapshot that is being taken, or of the received snapshot that is being sealed.
     started_snapshot_revision: Revision,
@@ -199,6 +197,7 @@ enum Phase {
     Stopped,
 }
 
+/// The state that [`Node::read_surviving_state`] finds on a disk.
 type SurvivingState<S> = (Machine<S>, ConfigurationHistory);
 
 impl<S: Service> Node<S> {
@@ -259,7 +258,7 @@ impl<S: Service> Node<S> {
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay { machine, history, snapshot_revision: revision, trace, .. } = replay;
-        let opening_notes = [opened_notes(&recovered), trace.unwrap_or_default()].concat();
+        let opening_notes = [recovery_notes(&recovered), trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =
@@ -381,8 +380,8 @@ impl<S: Service> Node<S> {
         self.replica.forget(connection);
     }
 
-    /// When the driver must feed [`Input::Wake`], and for which timer. A *turn* is one iteration of the driver's loop.
-    /// `Timer::Turn` ends the turn, and is due as soon as the driver has fed all other ready input.
+    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::Turn` ends the current *turn*, which is
+    /// one iteration of the driver's loop. That timer is due as soon as the driver has fed all other ready input.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
             return None;
@@ -410,7 +409,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Reads the disk of a member that will never vote again. Returns its state, or `None` if that state is lost. Also
-    /// returns the member's phase 1 response for all entries above that state.
+    /// returns the member's phase 1 response for all log entries that the state does not include yet.
     pub(crate) fn read_surviving_state(
         config: NodeConfig,
         service: S,
@@ -515,7 +514,7 @@ impl<S: Service> Node<S> {
         self.replica.addresses()
     }
 
-    /// See [`Replica::level_of`].
+    /// The highest level that a peer's program supports, if the link to that peer is up and verified.
     pub fn level_of(&self, peer: NodeId) -> Option<u32> {
         self.replica.level_of(peer)
     }
@@ -612,7 +611,7 @@ impl<S: Service> Node<S> {
         is_urgent
     }
 
-    /// Whether batches may carry the time of day: see [`level`](crate::level).
+    /// Whether batches may carry the time of day. That depends on the cluster's [level](crate::level).
     fn stamps_time_of_day(&self) -> bool {
         let Some(last_time) = self.machine.service().time_of_day().filter(|_| self.unix_ns > 0) else { return false };
         let is_new_cluster = || self.machine.log_time() == Time::ZERO && self.origin() == Origin::Empty;
@@ -815,7 +814,8 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
     Some(EpochConfiguration { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
 }
 
-fn opened_notes(recovered: &Recovered) -> Vec<Output> {
+/// The trace events that describe what recovery found on the disk.
+fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
     let opened = Note::Opened {
         incarnation: recovered.identity.incarnation,
         promised: recovered.identity.promised,

@@ -7,10 +7,10 @@ use crate::{
 };
 use core::num::NonZeroU32;
 
-/// The burst size. An idle user may send at once as many requests as its rate limit allows in this time.
+/// The burst size, as a time. A user who was idle may send a burst of as many requests as the rate allows in this time.
 const BURST: Span = Span::secs(1);
-/// A command that is exempt from its user's rate limit is charged to a separate bucket. The charge is this cost once,
-/// plus once more for each full KiB of the command's size.
+/// Some commands, such as renewals of leases and sessions, are exempt from their user's rate limit and use a separate
+/// token bucket. Each costs this much of the bucket's refill time, plus the same again for each full KiB of its size.
 const EXEMPT_COST: Span = Span::millis(1);
 
 #[derive(Clone, Default, Debug)]

@@ -1,9 +1,9 @@
 //! The queue of reads that are ready to be answered, with backpressure for clients that do not read their answers.
 //!
-//! A short query may have a long result. So one step answers a bounded number of bytes, and a client whose send buffer
-//! is full gets no more answers until the buffer has drained. A read is evaluated when it is answered. The state may
-//! have changed since the read became ready. The result is still linearizable, because the read was in progress during
-//! those changes.
+//! A short query may have a long result. So one step of the node produces only a bounded number of answer bytes, and a
+//! client whose send buffer is full gets no more answers until the buffer has drained. A read is evaluated when it is
+//! answered. The state may have changed since the read became ready. The result is still linearizable, because the read
+//! was in progress during those changes.
 //!
 //! [Tenants](crate::fair) are served round-robin, and each read is charged for the work of answering it.
 
@@ -42,7 +42,8 @@ struct SlowClient {
 #[derive(Debug)]
 pub(super) struct RefusedRead {
     pub read: Read,
-    /// The byte limit that caused the refusal. `None` if the cause was the limit on the count, [`Options::reads_max`].
+    /// The byte limit that caused the refusal. `None` if the cause was the limit on the number of reads,
+    /// [`Options::reads_max`].
     pub limit: Option<Limit>,
 }
 
@@ -67,12 +68,13 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// Charges `tenant` for the work of answering a read, in bytes.
+    /// Charges `tenant` for the work of answering a read. The work is measured in bytes.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
         self.queue.charge(tenant, bytes);
     }
 
-    /// The next read: `Ok` if it should be answered, `Err` if it should be refused. Slow clients come after all others.
+    /// The next read: `Ok` if it should be answered, `Err` if it should be refused. The reads of slow clients come
+    /// after all other reads.
     pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RefusedRead>> {
         while let Some(read) = self.queue.pop_front() {
             if !self.slow.contains_key(&read.connection) {
@@ -101,7 +103,7 @@ impl ReadyReads {
     }
 
     fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RefusedRead> {
-        let slow = self.slow.get_mut(&read.connection).expect("both callers have found it in `slow`");
+        let slow = self.slow.get_mut(&read.connection).expect("both callers have found the client in `slow`");
         if slow.bytes >= limits.slow_client_bytes {
             return Err(RefusedRead { read, limit: Some(Limit::SlowClientBytes) });
         }
@@ -174,7 +176,7 @@ mod tests {
         Options { reads_max, ..Options::default() }
     }
 
-    fn all(ready: &mut ReadyReads) -> Vec<u64> {
+    fn drain_tags(ready: &mut ReadyReads) -> Vec<u64> {
         core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).map(|read| read.unwrap().tag).collect()
     }
 
@@ -186,7 +188,7 @@ mod tests {
             ready.push(read(tag % 3, tag, 10), &options(9)).unwrap();
         }
         slow.iter().for_each(|slow| ready.set_flow(*slow, false));
-        assert_eq!(all(&mut ready), [0, 3, 6]);
+        assert_eq!(drain_tags(&mut ready), [0, 3, 6]);
         assert!(ready.is_empty(), "nothing can be answered");
 
         slow.iter().for_each(|slow| ready.set_flow(*slow, true));
@@ -194,9 +196,9 @@ mod tests {
         ready.push(read(1, 10, 10), &options(9)).unwrap();
         assert_eq!(ready.next_slow().map(|read| read.tag), Some(1));
         ready.set_flow(slow[1], false);
-        assert_eq!(all(&mut ready), [9, 4, 7, 10]);
+        assert_eq!(drain_tags(&mut ready), [9, 4, 7, 10]);
         ready.set_flow(slow[1], true);
-        assert_eq!(all(&mut ready), [2, 5, 8]);
+        assert_eq!(drain_tags(&mut ready), [2, 5, 8]);
         assert_eq!((ready.slow.len(), ready.queue.bytes(), ready.deferred_bytes.total()), (0, 0, 0));
     }
 
@@ -208,7 +210,7 @@ mod tests {
         (1..=3).for_each(|tag| ready.push(of_ada(tag), &options).unwrap());
         let first = ready.next(&Limits::DEFAULT).unwrap().unwrap();
         ready.charge(first.tenant(), 1 << 20);
-        assert_eq!(all(&mut ready)[..4], [1, 2, 3, 0]);
+        assert_eq!(drain_tags(&mut ready)[..4], [1, 2, 3, 0]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// The state of a node that is opening.
+/// The replicated state of a node that is opening. The journal feeds it the snapshot and the committed batches.
 pub(super) struct StateReplay<S> {
     restorer: Option<Restorer<S>>,
     pub machine: Machine<S>,
@@ -20,8 +20,8 @@ pub(super) struct StateReplay<S> {
     pub snapshot_revision: Revision,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
-    /// Whether a peer can replace a damaged snapshot and the log after it. If not, the batches after a damaged snapshot
-    /// stay in memory, because disaster recovery needs them.
+    /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
+    /// which therefore keeps the batches after a damaged snapshot in memory.
     pub has_peers: bool,
 }
 
@@ -58,7 +58,8 @@ impl<S: Service> Replay for StateReplay<S> {
         if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;
         }
-        // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed.
+        // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed. It may
+        // still be evicted from memory if peers can resend it.
         if index != self.machine.applied().next() {
             return self.has_peers;
         }

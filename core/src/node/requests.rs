@@ -22,9 +22,11 @@ use crate::{
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;
 
-/// Each read counts as this many bytes against the step's limit, in addition to the length of its result.
+/// Each read counts as this many bytes against the limit `answer_bytes_per_step`, in addition to the length of its
+/// result.
 const ANSWER_BYTES_MIN: usize = 64;
-/// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
+/// The maximum size of an *urgent* write. Such a write, for example a refresh of leases, has priority under overload. A
+/// larger write counts as an ordinary one. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
@@ -40,7 +42,7 @@ impl<S: Service> Node<S> {
         if let Need::Right(right) = body.need()
             && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
         {
-            return deny(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
+            return send_denial(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
         }
         if let Err(refusal) = self.check_limits(&caller, &body) {
             return out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
@@ -106,8 +108,8 @@ impl<S: Service> Node<S> {
             return Err(Refusal::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            // The rate limit must not make a user's leases and sessions expire, so their renewals have a separate
-            // bucket.
+            // The rate limit must not make a user's leases and sessions expire, so their renewals first draw on a
+            // separate token bucket. They count against the user's limit only if that bucket is empty.
             (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
@@ -124,8 +126,9 @@ impl<S: Service> Node<S> {
     }
 
     /// The caller to use for a request from this member's gateway. The gateway's sessions belong to no user, so session
-    /// requests run as the member, and writes are marked as relayed. While authentication is disabled the caller is
-    /// unchanged, so that older versions can still read a level 1 log.
+    /// requests run with the member's identity. A write keeps its user, but is marked as *relayed*, which means that it
+    /// is sent in a session that a member owns. While authentication is disabled, the caller is unchanged. The log then
+    /// needs only format level 1, so older versions of the program can still read it.
     #[inline]
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
@@ -136,8 +139,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether `message` forwards an unauthorized configuration change. The forwarding follower has checked this
-    /// too, but its state may have been stale.
+    /// Whether `message` forwards an unauthorized configuration change. The forwarding follower has checked the
+    /// caller's rights too, but that follower's state may have been stale.
     #[inline]
     pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
         let PeerMessage::ForwardChange(change) = message else { return false };
@@ -154,12 +157,13 @@ impl<S: Service> Node<S> {
         if let Err(denial) = service.identify(caller) {
             if self.replica.role() == Role::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
-                return Err(denied(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
+                return Err(report_denial(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
-            // This follower forwards the request, but at a limited rate. The limit is needed because the gateway lets
-            // some unknown users through: it does not check the certificate's user if an HTTP request has no body.
+            // The client cannot follow a redirect, so this follower forwards the request, but at a limited rate. The
+            // limit is needed because the gateway lets some unknown users through: if an HTTP request has no body, the
+            // gateway does not check the user that the client's certificate names.
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {
@@ -176,7 +180,8 @@ impl<S: Service> Node<S> {
             ReadMode::Leader | ReadMode::Participant => self.participates(),
         };
         // A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until
-        // it has applied the start batch: before that, its state has the old cluster's revision and lease ids.
+        // it has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the
+        // old cluster's revision and lease ids.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
@@ -219,7 +224,7 @@ impl<S: Service> Node<S> {
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_rights_of(caller.borrowed()) => {
                 Err(Refusal::NotReady)
             }
-            Admin::Snapshot { above } => self.snapshot_above(above).map(|it| Some(self.snapshot_response(tag, it))),
+            Admin::Snapshot { above } => self.snapshot_covering(above).map(|it| Some(self.snapshot_response(tag, it))),
             Admin::SnapshotBlock { seal, number } => {
                 self.request_block(out, BlockRequest { connection, tag, seal, number })
             }
@@ -244,7 +249,7 @@ impl<S: Service> Node<S> {
         }
         let (service, action) = (self.machine.service(), Action::Watch(watch));
         if let Err(denial) = service.authorize(caller.borrowed(), action) {
-            return Err(denied(out, caller, denial, &service.summarize(action)));
+            return Err(report_denial(out, caller, denial, &service.summarize(action)));
         }
         let is_served = self.replica.leader().is_some() || service.is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
@@ -271,12 +276,12 @@ impl<S: Service> Node<S> {
     /// Queues a read. It is answered at the end of the loop iteration, or once its client accepts data again.
     fn queue_read(&mut self, out: &mut Vec<Output>, read: Read) {
         if let Err(refused) = self.ready_reads.push(read, &self.config.options) {
-            refuse(out, &refused);
+            refuse_read(out, &refused);
         }
     }
 
-    /// Answers reads until their results reach the limit of a step. Also answers one read from a slow client, so that
-    /// other clients cannot starve the slow ones.
+    /// Answers reads until their results reach the limit `answer_bytes_per_step`. Also answers one read of a slow
+    /// client, that is, a client whose send buffer was full. So other clients cannot starve the slow ones.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
@@ -288,13 +293,13 @@ impl<S: Service> Node<S> {
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
             bytes += ANSWER_BYTES_MIN;
             match read {
-                // Charge one byte per visited key, which is a lower bound on the cost of the visit.
+                // Each key that the read may visit counts as one more byte: a visit costs at least as much as a byte.
                 Ok(read) => {
                     let work = self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload);
                     self.ready_reads.charge(read.tenant(), work);
                     bytes += work;
                 }
-                Err(refused) => refuse(out, &refused),
+                Err(refused) => refuse_read(out, &refused),
             }
             if bytes >= self.config.options.limits.answer_bytes_per_step && !self.ready_reads.is_empty() {
                 return Output::put_limit(out, Limit::AnswerBytesPerStep);
@@ -306,7 +311,7 @@ impl<S: Service> Node<S> {
     fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
         let (service, action) = (self.machine.service(), Action::Request(payload));
         if let Err(denial) = service.authorize(caller.borrowed(), action) {
-            deny(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
+            send_denial(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
             return 0;
         }
         let mut reply = Vec::new();
@@ -325,25 +330,26 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
-/// Reports a denial for the audit log, and returns its refusal.
+/// Reports a denial for the audit log, and returns the refusal for the client.
 #[cold]
-fn denied(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Refusal {
+fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Refusal {
     Output::put_denial(out, caller.borrowed(), denial, summary);
     Refusal::Denied(denial)
 }
 
-fn deny(
+/// Reports a denial for the audit log, and sends the refusal to the client.
+fn send_denial(
     out: &mut Vec<Output>,
     (connection, request): (ConnectionId, RequestKey),
     caller: &Caller,
     denial: Denial,
     summary: &str,
 ) {
-    let response = ClientResponse::Refused { request, refusal: denied(out, caller, denial, summary) };
+    let response = ClientResponse::Refused { request, refusal: report_denial(out, caller, denial, summary) };
     out.push(Output::Reply { connection, response });
 }
 
-fn refuse(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
+fn refuse_read(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
     out.extend(limit.map(|limit| Output::Note(Note::LimitReached(limit))));
     let (request, refusal) = (RequestKey::Tag(read.tag), Refusal::OVERLOADED);
     out.push(Output::Reply { connection: read.connection, response: ClientResponse::Refused { request, refusal } });
@@ -353,22 +359,22 @@ fn refuse(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
 #[inline]
 pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, answer: CommandResult) {
     if let Waiter::Client { connection, request, at } = waiter {
-        let kind = match request {
+        let histogram = match request {
             RequestKey::Write(..) => &mut latencies.writes,
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
-        kind.record(turn.now.since(at));
-        // If a session command of the gateway is denied, it was sent just before authentication was enabled. Make the
-        // gateway retry: the retry carries the member's identity.
+        histogram.record(turn.now.since(at));
+        // If a session command of the gateway is denied, it was sent just before authentication was enabled. The answer
+        // `Overloaded` makes the gateway retry, and the retry carries the member's identity.
         let answer = match (request, answer) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, answer) => answer,
         };
-        Output::put(turn.out, || Output::Reply { connection, response: respond(request, answer) });
+        Output::put(turn.out, || Output::Reply { connection, response: response_for(request, answer) });
     }
 }
 
-fn respond(request: RequestKey, answer: CommandResult) -> ClientResponse {
+fn response_for(request: RequestKey, answer: CommandResult) -> ClientResponse {
     if let Some(refusal) = answer.refusal() {
         return ClientResponse::Refused { request, refusal };
     }

@@ -4,6 +4,9 @@
 //! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, the
 //! restored state replaces the current one all at once.
 //!
+//! After its last block, a snapshot is *sealed*: the journal stores its seal, the metadata that identifies the snapshot
+//! and shows that it is complete.
+//!
 //! For a backup, a client copies the newest snapshot block by block. The snapshot is already on disk, so the event
 //! loop does little more than send it.
 
@@ -28,12 +31,13 @@ const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
 const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk is full or it keeps no journal";
 
-/// A client that waits for a block of a snapshot.
+/// A client's pending request for a block of a snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct BlockRequest {
     pub connection: ConnectionId,
     pub(super) tag: u64,
     pub(super) seal: SnapshotSeal,
+    /// The position of the block in the snapshot, counted from 0.
     pub(super) number: u64,
 }
 
@@ -125,7 +129,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Restores the received blocks. When the state is complete, its snapshot is sealed.
+    /// Rebuilds the state from the blocks received from a peer. Once the state is complete, seals the snapshot.
     fn restore(&mut self, out: &mut Vec<Output>) {
         let mut is_valid = true;
         while let Some(event) = self.replica.take_snapshot_event() {
@@ -160,8 +164,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Handles a snapshot that has become durable. If it was received from a peer, it is installed. In any case the log
-    /// up to its index can be compacted.
+    /// Handles a snapshot that has become durable. If the snapshot came from a peer and is ahead of the applied state,
+    /// it is installed. In any case, the log up to the snapshot's index can be compacted.
     fn snapshot_sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
         self.durable_snapshot_revision = self.started_snapshot_revision;
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
@@ -201,9 +205,9 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    /// Returns the newest snapshot if it covers everything up to `index_min`. Otherwise returns `None`, and the next
-    /// step starts to take such a snapshot.
-    pub(super) fn snapshot_above(&mut self, index_min: Index) -> Result<Option<DurableSnapshot>, Refusal> {
+    /// Returns the newest snapshot if it covers everything up to `index_min`. Otherwise returns `None`, and requests
+    /// such a snapshot if `index_min` is already applied.
+    pub(super) fn snapshot_covering(&mut self, index_min: Index) -> Result<Option<DurableSnapshot>, Refusal> {
         let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= index_min);
         if newest.is_some() {
             return Ok(newest);

@@ -3,8 +3,9 @@
 //!
 //! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two quorums of
 //! the same phase need not intersect. A [`QuorumSystem`] can only be built if it meets the requirement. Where possible,
-//! this is proved by arithmetic: the two counts or weights together exceed the total. Otherwise every pair of a Q1 and
-//! a Q2 is tested. A grid always passes, because each row crosses each column.
+//! the check is arithmetic: the size of a Q1 plus the size of a Q2 must exceed the number of members, and likewise for
+//! weights. Otherwise every pair of a Q1 and a Q2 is tested. A grid always passes, because each row crosses each
+//! column.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module counts members to decide whether they form a quorum.
@@ -36,7 +37,7 @@ pub struct QuorumSystem {
 enum QuorumRule {
     /// Any set of at least this many members.
     Count(u8),
-    /// Sets with a total weight of at least `threshold`. `weights` are in ascending order of member ids.
+    /// Sets with a total weight of at least `threshold`. `weights` has one entry per member, ordered by id.
     Weight { weights: Vec<u16>, threshold: u32 },
     /// Any set of members that includes one of the listed sets.
     AnyOf(Vec<NodeSet>),
@@ -93,8 +94,8 @@ impl fmt::Display for QuorumError {
         match self {
             QuorumError::Unknown(text) => write!(
                 f,
-                "unknown quorum system \"{text}\"; known are majority, non-strict-majority, all-in, one-in, fixed:K, \
-                 weighted:..., grid:... and explicit:..."
+                "unknown quorum system \"{text}\"; the known systems are majority, non-strict-majority, all-in, \
+                 one-in, fixed:K, weighted:..., grid:... and explicit:..."
             ),
             QuorumError::Malformed { text, form } => {
                 write!(f, "quorum system \"{text}\" is malformed; expected a text such as {form}")
@@ -102,8 +103,8 @@ impl fmt::Display for QuorumError {
             QuorumError::Members(n) => write!(f, "a cluster has 1 to {MEMBERS_MAX} members, not {n}"),
             QuorumError::Size { spec: spec @ QuorumSpec::Fixed(k), members } if *k < 1 => write!(
                 f,
-                "quorum system {spec} of {members} members is unsafe: a phase 2 quorum of no members meets no \
-                 phase 1 quorum, for instance {{}} and all {members}; K must be from 1 to {members}"
+                "quorum system {spec} of {members} members is unsafe: an empty phase 2 quorum intersects no \
+                 phase 1 quorum, not even the set of all {members} members; K must be from 1 to {members}"
             ),
             QuorumError::Size { spec, members } => write!(
                 f,
@@ -220,8 +221,8 @@ impl QuorumSystem {
         let (one, other) =
             self.members.subsets().map(|one| (one, self.members.difference(one))).find(|pair| are_quorums(pair))?;
         Some((
-            smallest_within(one, |nodes| self.has_phase2_quorum(nodes)),
-            smallest_within(other, |nodes| self.has_phase1_quorum(nodes)),
+            minimal_subset(one, |nodes| self.has_phase2_quorum(nodes)),
+            minimal_subset(other, |nodes| self.has_phase1_quorum(nodes)),
         ))
     }
 }
@@ -300,9 +301,9 @@ fn total(weights: &[u16]) -> u32 {
     weights.iter().copied().map(u32::from).sum()
 }
 
-/// Shrinks `nodes` to a minimal subset that still satisfies `suffices`.
-fn smallest_within(nodes: NodeSet, suffices: impl Fn(NodeSet) -> bool) -> NodeSet {
-    nodes.iter().fold(nodes, |rest, node| if suffices(rest.without(node)) { rest.without(node) } else { rest })
+/// Shrinks `nodes` to a minimal subset that still satisfies `is_quorum`.
+fn minimal_subset(nodes: NodeSet, is_quorum: impl Fn(NodeSet) -> bool) -> NodeSet {
+    nodes.iter().fold(nodes, |rest, node| if is_quorum(rest.without(node)) { rest.without(node) } else { rest })
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ fn members(n: u8) -> NodeSet {
     (0..n).map(NodeId).collect()
 }
 
-/// Checks by brute force over all sets that each phase has quorums and that every Q1 intersects every Q2.
+/// Checks by brute force over all sets that each phase has quorums and that every phase 1 quorum intersects every
+/// phase 2 quorum.
 fn check_quorums(spec: &QuorumSpec, n: u8) {
     let system = QuorumSystem::new(spec, members(n)).unwrap();
     let phase1: Vec<_> = members(n).subsets().filter(|set| system.has_phase1_quorum(*set)).collect();
@@ -52,6 +53,7 @@ fn phase1_and_phase2_quorums_intersect_up_to_seven_members() {
 fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
     // How many systems were valid, and how many had disjoint quorums.
     let mut verdicts = [0; 2];
+    // `q2` and `q1` tell whether a set contains a phase 2 quorum and a phase 1 quorum, respectively.
     let mut check_verdict = |spec: QuorumSpec, n: u8, q2: &dyn Fn(NodeSet) -> bool, q1: &dyn Fn(NodeSet) -> bool| {
         let disjoint = members(n).subsets().any(|set| q2(set) && q1(members(n).difference(set)));
         verdicts[usize::from(disjoint)] += 1;
@@ -126,7 +128,7 @@ fn votes_of_non_members_do_not_count() {
 }
 
 #[test]
-fn members_fill_weights_and_grids_by_ascending_id() {
+fn weights_and_grid_positions_are_assigned_in_order_of_member_id() {
     let sparse: NodeSet = [1, 4, 9, 12].into_iter().map(NodeId).collect();
     let set = |ids: &[u8]| ids.iter().copied().map(NodeId).collect::<NodeSet>();
     let grid = QuorumSystem::new(&"grid:2x2".parse().unwrap(), sparse).unwrap();
@@ -136,6 +138,7 @@ fn members_fill_weights_and_grids_by_ascending_id() {
     assert!(weighted.has_phase2_quorum(set(&[12])) && !weighted.has_phase1_quorum(set(&[1, 4, 9])));
 }
 
+/// Guards against fault 22 in `docs/prototype-faults.md`.
 #[test]
 fn f22_no_quorum_is_empty_or_larger_than_the_cluster() {
     for n in 1..=MEMBERS_MAX as u8 {

@@ -9,9 +9,11 @@
 //!
 //! The leader compares the trial with the preceding block, which ran under the same load. Only the second half of each
 //! block is measured, so that the members that thrifty mode left out have time to catch up. With enough measurements,
-//! the leader switches to the other mode if that is clearly faster. A batch is *late* if its quorum does not answer in
-//! time. One late batch costs more time than thrifty mode saves on thousands of batches. So after a late batch the
-//! leader sends to all again, until new measurements favour thrifty mode.
+//! the leader switches to the other mode if that mode is clearly faster.
+//!
+//! A batch is *late* if its quorum does not answer in time. One late batch costs more time than thrifty mode saves on
+//! thousands of batches. So after a late batch the leader sends to all again, until new measurements favour thrifty
+//! mode.
 //!
 //! # Why it is safe
 //! This file only affects which members receive a batch *first*. A late batch goes to every member.

@@ -47,13 +47,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
 const WINDOW_MAX: u64 = 8 << 20;
-/// The send window's target delay is a quarter of the election timeout, but at most this long. There is a bound
+/// The send window's target delay is a quarter of the election timeout, but at most this long. The delay is bounded
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_DELAY_MAX: Span = Span::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts.
 const DELAY_MAX: u64 = 4;
-/// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
-/// [`BYPASS_MAX`] urgent commands are waiting.
+/// A command bypasses a congested queue only if the average queued command is at least this many times its size, and
+/// fewer than [`BYPASS_MAX`] urgent commands are waiting.
 const BYPASS_RATIO: usize = 16;
 /// No command bypasses the queue while this many urgent commands are waiting.
 const BYPASS_MAX: usize = 16;
@@ -88,7 +88,8 @@ pub enum Waiter {
 }
 
 impl Waiter {
-    /// Whether `command` could be the one that this client waits for. Only writes have an identity to compare.
+    /// Whether this waiter is a client that might be waiting for `command`. Only writes have an id that can be
+    /// compared, so a client that waits for another kind of command matches every command that is not a write.
     pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
         self.connection().is_some() && self.write() == command.write_key()
     }
@@ -153,7 +154,8 @@ impl Request {
 pub(super) struct Queued {
     pub(super) request: Request,
     arrived: Time,
-    /// The command's queue number, assigned on arrival. Numbers increase within the commands of a tenant.
+    /// The command's *queue number*, assigned on arrival. Each tenant's commands are queued in the order of these
+    /// numbers.
     number: u64,
     /// The connection whose quota of urgent bytes this command counts against.
     quota_owner: Option<ConnectionId>,
@@ -242,9 +244,10 @@ pub(super) struct Backlog {
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
-    /// The pending session requests of this node's clients. A client abandons a slow request if the node reports, in
-    /// answer to an inquiry, that the request is not pending. Without this set, each retry of a registration would
-    /// open another session, and a slow keep-alive would never be answered.
+    /// The pending session requests, such as registrations and keep-alives, of this node's clients. When a request is
+    /// slow, its client asks whether the request is still pending, and abandons the attempt if the node says no.
+    /// Without this set, each retry of a registration would open another session, and a slow keep-alive would never be
+    /// answered.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
     /// Until this time, admission by delay applies even if the queue is no longer congested. The clients of refused
     /// commands retry at about the same time, and would congest the queue again.
@@ -254,10 +257,11 @@ pub(super) struct Backlog {
     window: SendWindow,
     /// The user who most recently sent an ordinary command. Commands without a user do not change it.
     last_user: Option<Tenant>,
-    /// The send number of the costly batch in flight. No ordinary command is sent until that batch is acknowledged.
+    /// The send number (see [`Backlog::take_urgent`]) of the costly batch in flight. No ordinary command is sent until
+    /// that batch is acknowledged.
     costly_send: Option<u64>,
-    /// For each group of urgent commands in flight: its send number (see [`Backlog::take_urgent`]), and its size in
-    /// bytes. The send window does not count these commands.
+    /// For each group of urgent commands in flight: its send number, and its size in bytes. The send window does not
+    /// count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
     urgent_bytes_in_flight: u64,
 }
@@ -410,15 +414,16 @@ impl Backlog {
         }
         let (global_delay_max, request_delay_max) =
             (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
-        // Without a measured rate, estimate the delay from how long the tenant's oldest command has waited.
+        // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
-        let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_through(tenant, request.size());
+        let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
         let estimated_delay = self.window.time_for(bytes_ahead as u64);
         let delay = estimated_delay.filter(|_| waited <= global_delay_max.times(2)).unwrap_or(waited);
         (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
     }
 
-    /// Urgent and ordinary commands are counted separately, so that neither kind can crowd out the other.
+    /// Whether the queue has room for another command of `tenant`. Urgent and ordinary commands are counted separately,
+    /// so that neither kind can crowd out the other.
     #[inline]
     fn has_room(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
         let (queue_max, bytes_max) = (options.queue_max, options.limits.queue_bytes);
@@ -432,8 +437,8 @@ impl Backlog {
                     || has_room(tenant_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
         }
         let (tenant_commands, tenant_bytes) = self.ordinary.usage(tenant);
-        // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant is
-        // queued.
+        // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant has
+        // queued ordinary commands.
         let tenant_commands = tenant_commands + if tenant_commands == self.ordinary.len() { other_commands } else { 0 };
         has_room(tenant_commands, self.ordinary.len() + other_commands, queue_max)
             && has_room(tenant_bytes + tenant_urgent_bytes, self.bytes(), bytes_max)
@@ -489,7 +494,7 @@ impl Backlog {
             && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
         {
             self.urgent_bytes_in_flight += queued.request.size() as u64;
-            self.release(&queued);
+            self.release_quota(&queued);
             take(queued);
         }
         if self.urgent_bytes_in_flight > before {
@@ -537,8 +542,8 @@ impl Backlog {
         bytes as u64
     }
 
-    /// Records that `bytes` of the ordinary commands that were taken last are not sent. If the send window counted
-    /// them, it would overestimate the rate.
+    /// Records that the commands of the last [`Backlog::take_ordinary`] became `bytes` smaller before they were sent.
+    /// If the send window counted those bytes, it would overestimate the throughput.
     pub(super) fn shrink_last_send(&mut self, bytes: u64) {
         self.window.shrink_last_flight(bytes);
     }
@@ -594,7 +599,7 @@ impl Backlog {
         }
     }
 
-    /// Refuses all expired commands, including those behind a first command that is still waiting for the send window.
+    /// Refuses all expired commands, including those that are queued behind a command that has not expired.
     pub(super) fn expire(&mut self, turn: &mut Turn) {
         let (now, retry_after) = (turn.now, self.window.target());
         self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
@@ -618,7 +623,7 @@ impl Backlog {
         for queue in &mut queues {
             queue.retain(|queued| {
                 if should_remove(queued) {
-                    self.release(queued);
+                    self.release_quota(queued);
                     self.finish(&queued.request.waiter);
                     on_removed(queued.request.waiter);
                 }
@@ -670,7 +675,7 @@ impl Backlog {
     }
 
     /// Updates the quota of urgent bytes for a command that has left its queue.
-    fn release(&mut self, Queued { request, quota_owner, .. }: &Queued) {
+    fn release_quota(&mut self, Queued { request, quota_owner, .. }: &Queued) {
         if let Some(connection) = *quota_owner
             && let Some(used) = self.urgent_bytes_by_connection.get_mut(&connection)
         {

@@ -1,19 +1,21 @@
 //! Adaptive batching delay: how long a leader holds a batch open for more requests.
 //!
-//! Clients that were answered together send their next requests together, but the requests arrive one by one. A batch
-//! closed at the first arrival takes one request, and the other requests wait until that batch is durable. So without a
-//! delay, every second batch would carry only a handful of requests, at the full cost of its messages and a sync on
-//! every disk. A leader therefore waits a moment for the missing requests.
+//! Clients that were answered together send their next requests together, but the requests arrive one by one. If the
+//! leader closes a batch as soon as the first request arrives, the batch holds only that request, and the other
+//! requests wait until that batch is durable. So without a delay, every second batch would carry only a handful of
+//! requests, at the full cost of its messages and a sync on every disk. A leader therefore waits a moment for the
+//! missing requests.
 //!
-//! - A client is *missing* if its request was recently in progress and no new one has arrived. If no client is missing,
-//!   the batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
-//!   spread. After a long pause, the leader assumes that the first client to send a request is the only active one.
+//! - A client is *missing* if it recently had a request in progress and its next request has not arrived yet. If no
+//!   client is missing, the batch goes out at once. So a single client never waits, and neither do many clients whose
+//!   requests are evenly spread. After a long pause, the leader assumes that the first client to send a request is the
+//!   only active one.
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
-//!   clients do not come, the latency of a request grows by half. Between distant members, one millisecond is
-//!   negligible.
-//! - A *busy* leader waits four times as long. Requests of independent clients never arrive together, so without the
-//!   longer wait the members would sync as often as their disks allow. Each sync costs processor time, and rewrites a
-//!   partly filled block and often an inode.
+//!   clients do not come, the latency of a request grows by half. If the members are far apart, one millisecond is
+//!   negligible compared with their round-trip time.
+//! - A *busy* leader waits four times as long. Clients that send independently of each other do not send in bursts, so
+//!   without the longer wait the members would sync as often as their disks allow. Each sync costs processor time, and
+//!   rewrites a partly filled block and often an inode.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 
@@ -23,11 +25,12 @@ use crate::time::{Span, Time};
 const DELAY_MAX: Span = Span::millis(1);
 /// A leader is busy if this many requests were recently in progress at once.
 const BUSY_REQUESTS: usize = 8;
-/// An active client sends its next request within this time after its last one was executed.
+/// A client is assumed to be active if it sends its next request within this time after its previous request was
+/// executed.
 const THINK_TIME_MAX: Span = Span::millis(10);
 /// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
 const BATCHES_PER_PERIOD: usize = 16;
-/// Weight of the old running average; a new measurement has weight 1.
+/// The weight of the old value in the moving average of the latency. A new measurement has weight 1.
 const AVERAGE_WEIGHT: u64 = 7;
 
 /// Recent concurrency, and recent time from proposal to execution.
@@ -37,7 +40,7 @@ pub(super) struct BatchDelay {
     peaks: [usize; 2],
     /// Batches proposed in this period.
     batches: usize,
-    /// Running average of the time from proposal to execution.
+    /// Moving average of the time from proposal to execution.
     average_latency: Span,
     /// When the last batch was executed.
     last_executed: Time,
@@ -82,7 +85,8 @@ impl BatchDelay {
 mod tests {
     use super::*;
 
-    /// The state after batches of the given sizes. Each took 600 us, and all its requests were in progress at once.
+    /// The state after batches of the given sizes. Each batch took 600 us, and all its requests were in progress at
+    /// once.
     fn after_batches(sizes: &[usize]) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
         for in_flight in sizes {

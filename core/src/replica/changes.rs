@@ -1,7 +1,9 @@
 //! An operator's request to change the configuration, and the leader's checks of it.
 //!
-//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on these checks: a
-//! change that is committed anyway takes effect by the rules of [`super::epochs`], or has no effect.
+//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on these checks. If an
+//! unchecked change is committed, it either takes effect by the rules of [`super::epochs`] or has no effect.
+//!
+//! A voter is identified by its disk. Here, a *new disk* is the disk of a learner that the change makes a voter.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
 //! A follower that [forwards](super::forwarding) a client's writes also forwards that client's changes. The leader
@@ -42,9 +44,9 @@ pub(super) struct SentChange {
 }
 
 impl Replica {
-    /// An operator asks for a change. If it is accepted, the leader proposes it next. The operator has to read the
-    /// configuration to see whether the change took effect. With `force`, the change is accepted even if the failure of
-    /// one new disk would then stop the cluster.
+    /// Handles an operator's request for a change. If the leader accepts the change, the change becomes its next
+    /// proposal. The operator has to read the configuration to see whether the change took effect. With `force`, the
+    /// change is accepted even if the failure of one new disk would then stop the cluster.
     pub fn change_requested(
         &mut self,
         turn: &mut Turn,
@@ -73,7 +75,8 @@ impl Replica {
     pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest_nonce = match &mut self.role {
-            // Changes and urgent commands share a lane, so their message numbers arrive as one ascending sequence.
+            // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
+            // ascending order. Both kinds therefore share the entry whose key has `true`.
             Role::Leader(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, true)).or_insert((Incarnation(0), 0))
             }
@@ -145,7 +148,8 @@ impl Replica {
         Ok(changed)
     }
 
-    /// Whether entries of this level may be proposed: no member is known to run a version that cannot read them.
+    /// Whether entries of this [feature level](crate::level) may be proposed: no member is known to run a version that
+    /// cannot read them.
     pub(crate) fn may_use_level(&self, level: u32) -> bool {
         self.check_versions(&self.configuration, level).is_ok()
     }
@@ -194,7 +198,8 @@ impl Replica {
         }
     }
 
-    /// Checks that a new disk is connected and up to date, and that the disk it replaces is unresponsive.
+    /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
+    /// longer responds.
     fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
         if self.links.learners().all(|learner| learner != (id, disk)) {
             return Err(format!("disk {disk} is not connected as {id}"));

@@ -8,20 +8,23 @@
 //! 3. Let u be the highest view in which any answer accepted something at k. Let M be the members that might hide an
 //!    acceptance in a view above u: those that have not answered, those that cannot identify every lost record, those
 //!    with an `unknown` above u, and those that have compacted k away and so no longer report what they accepted there.
-//!    - If M contains a phase 2 quorum, a batch may be chosen in a view above u without any answer showing it: wait.
-//!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's, because every member
-//!      outside M has promised. Propose u's batch: any batch chosen in u or below equals it, by induction over the
-//!      views between. Propose a no-op only if no answer has an acceptance and no member has compacted k away.
+//!    - If M contains a phase 2 quorum, a batch may have been chosen in a view above u without any answer showing it.
+//!      The candidate must wait.
+//!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's view, because every member
+//!      outside M has promised. Propose the batch that was accepted in u. If a batch was chosen in u or in a lower
+//!      view, it is the same batch, by induction over the views from that view up to u. Propose a no-op only if no
+//!      answer has an acceptance and no member has compacted k away.
 //!    - If a member has compacted k away, then k is committed. In that case the candidate needs a snapshot if the other
 //!      members report no acceptance, or if M contains a phase 2 quorum.
 //!
-//! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
-//! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
-//! - If v is above the candidate's view, all of A had promised v before this `Prepare` left, so none of A answers it.
-//!   Then A lies within M, and we wait. (v cannot be the candidate's own view, which opens later, and only once.)
+//! If k was known to be chosen when the candidacy began, then the batch accepted in u is the chosen batch.
+//! Proof: when the candidacy began, some phase 2 quorum A had durably accepted a batch b at k in one view v.
+//! - If v is above the candidate's view, all members of A had promised v before the candidate sent its `Prepare`, so
+//!   none of them answers. Then A lies within M, and the candidate waits. (v cannot be the candidate's own view,
+//!   because that view is used for only one candidacy, and nothing was proposed in it before the candidacy began.)
 //! - Otherwise take any member of A outside M. It accepted (v, b) before it promised, has not compacted k away, and can
-//!   identify everything it lost. So it reports an acceptance in v or above, or an unknown not above u. Hence u is at
-//!   least v, and from v on every view proposes b at k.
+//!   identify everything it lost. So it reports an acceptance in v or above, or an `unknown` in a view from v to u.
+//!   Hence u is at least v, and every view from v onwards proposes b at k.
 //!
 //! This proof does not require phase 1 quorums to intersect each other. It does need k to be known as chosen *before*
 //! the candidacy: otherwise A might have accepted above the candidate's view *after* some of its members had promised.
@@ -35,17 +38,18 @@
 //! candidate then fetches the one batch that was decided, if it lacks that batch ([`super::omitted`]).
 //!
 //! # Disks that ignore syncs
-//! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
-//! survives that if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
-//! proof needs to know what that member has accepted at k, so the member must be outside M. So a second condition
-//! applies if each pair of quorums shares two members, as majorities of an even number of members do: the members
-//! outside M must contain a phase 1 quorum. Until they do, the candidate waits or installs a snapshot.
+//! A disk that acknowledges syncs without performing them may lose an acceptance without a trace. The cluster survives
+//! such a loss if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
+//! candidate must learn what that member has accepted at k, so the member must be outside M. Therefore a second
+//! condition is added: the members outside M must contain a phase 1 quorum. Until they do, the candidate waits or
+//! installs a snapshot. This condition applies only if each such pair of quorums shares at least two members, as
+//! majorities of an even number of members do.
 //!
 //! There is one exception. If all members have answered and none can send a snapshot of k, then waiting reveals nothing
 //! more, and rule 3 alone applies. Otherwise one damaged disk would stop a cluster of two members permanently.
 //!
-//! Members also report the digests of the last batches that they have compacted since their start. If an answer has
-//! such a digest for k, only a batch with that digest can be the decision.
+//! Each member also reports the digests of its most recently compacted batches; it forgets these digests when it
+//! restarts. If an answer has such a digest for k, only a batch with that digest can be the decision.
 
 use crate::{
     batch::Batch,
@@ -58,7 +62,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// The complete answer of one member to `Prepare`, collected from its chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// The member's entries below this index have all arrived.
+    /// The chunks that have arrived so far cover all of the member's entries below this index.
     pub covered: Index,
     /// One past the last index at which the member holds anything.
     pub end: Index,
@@ -68,7 +72,8 @@ pub struct Answer {
     pub commit_index: Index,
     /// Whether the member's log is incomplete: it cannot identify every record that it lost.
     pub loss: bool,
-    /// Whether the member has asked for a snapshot since it answered. Such a member has no snapshot to send.
+    /// Whether the member has asked for a snapshot after it sent this answer. That shows that the member has lost its
+    /// state, so it has no snapshot to send.
     pub has_lost_state: bool,
     pub entries: BTreeMap<Index, PromiseEntry>,
     /// Whether all chunks have arrived.
@@ -82,7 +87,7 @@ pub enum Decision {
     Committed(Batch),
     /// Propose this batch in the new view. It is a no-op if nothing was ever accepted.
     Propose(Batch),
-    /// The index is committed, and only a snapshot of this member has the result.
+    /// The index is committed and compacted, so the candidate must install a snapshot from the given member.
     Install(NodeId),
     /// The batch with this digest is decided, and only these members have it.
     Fetch(Digest, NodeSet),
@@ -103,10 +108,10 @@ impl Decision {
 /// Which members must report all their acceptances before a candidate may decide an index.
 #[derive(Clone, Copy, Debug)]
 pub enum RequiredReports {
-    /// This requirement is sufficient if no disk has ignored a sync.
+    /// At least one member of each phase 2 quorum must report. That is sufficient if no disk has ignored a sync.
     OneOfEachPhase2Quorum,
-    /// This requirement tolerates disks that ignore syncs. If all members have answered and none can send a snapshot,
-    /// [`Self::OneOfEachPhase2Quorum`] applies instead.
+    /// A phase 1 quorum must report. That tolerates disks that ignore syncs. If all members have answered and none can
+    /// send a snapshot, [`Self::OneOfEachPhase2Quorum`] applies instead.
     Phase1Quorum,
 }
 
@@ -117,6 +122,7 @@ impl RequiredReports {
         if quorums.overlap_in_two_members() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
     }
 
+    /// Whether the required reports have arrived. `hiding` is the set M of rule 3 in the module documentation.
     fn are_present(self, quorums: &QuorumSystem, hiding: NodeSet, can_learn_more: bool) -> bool {
         match self {
             Self::Phase1Quorum if can_learn_more => quorums.has_phase1_quorum(quorums.members().difference(hiding)),
@@ -126,7 +132,7 @@ impl RequiredReports {
 }
 
 /// Decides index `k` from the complete answers. Everything up to `known_chosen` was chosen before `Prepare` was sent.
-/// `fetched` is a batch fetched for `k`, because an answer may carry only the digest.
+/// An answer may carry only the digest of a batch; `fetched` is the batch for `k` if the candidate has fetched it.
 pub fn decide(
     k: Index,
     quorums: &QuorumSystem,

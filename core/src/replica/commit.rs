@@ -10,13 +10,13 @@
 //!   everything up to j - W was committed, including the recovered range (H9); or
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
-//! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
-//! the recovered range is committed. A leader may receive a committed batch for an index at which it has proposed
-//! another batch, or nothing. That means that a later view has overtaken the leader, so the leader steps down before it
-//! stores the batch (H1).
+//! A leader advertises a commit index only for indexes known in its view to be committed. It advertises none before it
+//! has committed the *recovered range*: the indexes whose batches phase 1 has determined.
 //!
-//! If the batch equals the leader's proposal, the leader's commit index stays correct no matter
-//! which view chose the batch: every replica that accepted in this leader's view at that index accepted that batch.
+//! A leader may receive a committed batch for an index at which it has proposed a different batch, or no batch. Then a
+//! later view has overtaken the leader, so the leader steps down before it stores the batch (H1). If the received batch
+//! equals the leader's proposal, the leader's commit index stays correct no matter which view chose the batch: a
+//! replica that accepted anything at that index in this leader's view accepted the same batch.
 //! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
 
 use super::{Replica, Role, eviction::BatchRequest, log::Log, turn::Turn};
@@ -32,7 +32,7 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// For how many election timeouts a fetch skips a silent member.
+/// How long fetches skip a silent member, in election timeouts.
 const SILENT_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
@@ -40,14 +40,14 @@ const FETCH_TIMEOUT_MAX: u64 = 4;
 /// The indexes that this replica knows to be chosen, and its request for the missing batches.
 #[derive(Clone, Debug)]
 pub(super) struct CommitTracker {
-    /// Everything up to here is chosen, whether or not the batches are here.
+    /// Everything up to this index is chosen, whether or not this replica has the batches.
     commit_index: Index,
     /// The highest index known to be chosen.
     highest_chosen: Index,
-    /// The highest commit index seen in messages of one view, and that view.
+    /// A view, and the highest commit index seen in messages of that view.
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
-    /// The number of the last `Fetch` sent.
+    /// The sequence number of the last `Fetch` sent.
     counter: u64,
     /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
     /// index. See [`Replica::next_in_ring`].
@@ -67,7 +67,7 @@ pub(super) struct CommitTracker {
 
 #[derive(Clone, Debug)]
 struct Fetch {
-    /// The number of this request.
+    /// The sequence number of this request.
     counter: u64,
     peer: NodeId,
     at: Time,
@@ -75,7 +75,7 @@ struct Fetch {
 
 /// The log is incomplete: recovery could not tell which records are lost, so any index may be affected. Repair
 /// ends when everything up to `repair_target` is committed here. The target is one window above a leader's commit
-/// index, taken from the answer to a request of this incarnation.
+/// index. The leader must have reported that commit index in answer to a request of this replica's current incarnation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IncompleteLog {
     repair_target: Option<Index>,
@@ -136,7 +136,7 @@ impl CommitTracker {
         self.silent
     }
 
-    /// Everything up to here is known to be chosen, whether or not the batches are here.
+    /// Everything up to this index is known to be chosen, whether or not this replica has the batches.
     pub(super) fn known_commit_index(&self, log: &Log) -> Index {
         self.commit_index.max(log.commit_index())
     }
@@ -160,8 +160,8 @@ impl Replica {
         let Some((batch, was_certain)) = self.log.commit(index) else { return };
         turn.note(Note::Committed { index, digest: batch.digest(), how });
         if !was_certain {
-            // The log is incomplete, and a lost record may have belonged to this index. So the entry is journalled
-            // again: a recorded commit index covers only records written after the loss.
+            // The log is incomplete, and a lost record may have belonged to this index. A commit index in the journal
+            // covers only the records written after the loss, so the entry is journalled again.
             turn.journal.append(Record::Committed { index, batch: batch.clone() });
         }
     }
@@ -278,8 +278,8 @@ impl Replica {
         self.commits.highest_chosen > self.log.commit_index()
     }
 
-    /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode another
-    /// member may be asked instead: see [`Replica::next_in_ring`].
+    /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
+    /// the leader sends each proposal to only one quorum, another member may be asked: see [`Replica::next_in_ring`].
     pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
         let needs_repair_target =
             self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
@@ -489,10 +489,12 @@ impl Replica {
     // ---- Incomplete logs.
 
     /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
-    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed either by
-    /// the answering leader or in an earlier view. The answering leader's proposals are at most one window above
-    /// `commit_index`. No earlier view chooses a batch above the answering leader's recovered range, so a lost record
-    /// of an earlier view above that range does not matter.
+    /// leader that has committed its recovered range, in answer to a request of this replica's current incarnation.
+    ///
+    /// One window above `commit_index` is enough, because each lost record was proposed in one of two ways:
+    /// - By the answering leader. Its proposals are at most one window above `commit_index`.
+    /// - In an earlier view. Such a record matters only within the answering leader's recovered range, because no
+    ///   earlier view chooses a batch above that range.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete_log {
@@ -500,6 +502,7 @@ impl Replica {
         }
     }
 
+    /// A leader has no other leader to ask, so it derives its repair target from its own commit index.
     fn set_own_repair_target(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {

@@ -1,5 +1,5 @@
-//! Congested links: bulk data counts as a liveness signal, and probes detect whether an answer is still in flight
-//! (`Probe`, `ProbeAck`).
+//! Congested links: bulk data (large messages, such as batches) counts as a liveness signal, and probes detect whether
+//! an answer is still in flight (`Probe`, `ProbeAck`).
 //!
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
 //! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does not
@@ -7,11 +7,12 @@
 //! bulk data, behind every batch and every answer that the peer has sent before. An answer counts as lost only if it
 //! has not arrived before the `ProbeAck`.
 //!
-//! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
-//! same probe shows which batches are lost and must be fetched.
+//! A heartbeat can overtake batches, so a follower may hear that a batch is committed while the batch is in flight. A
+//! probe also shows which batches are lost and must be fetched.
 //!
-//! A member is also silent while it executes a batch that touches millions of keys. All members have that batch before
-//! it is executed, so each member estimates the execution time itself, and tolerates silence for that long.
+//! A slow link is not the only harmless cause of silence: a member is also silent while it executes a batch that
+//! touches millions of keys. All members have that batch before it is executed, so each member estimates the execution
+//! time itself, and tolerates the silence of the others for that long.
 //!
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
@@ -33,7 +34,7 @@ const EXECUTION_TIME_MAX: Span = Span::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 const BULK_GRACE_TIMEOUTS: u64 = 16;
 
-/// The links that have carried bulk data since they came up.
+/// The state of each link that has carried bulk data since the link came up, by peer.
 pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,7 +46,7 @@ pub(super) struct BulkTransfer {
     /// Answers to requests that were sent before this time have either arrived or been lost.
     drained_before: Time,
     /// The batches up to this index have either arrived or been lost.
-    delivered_until: Index,
+    drained_until: Index,
 }
 
 impl Replica {
@@ -99,7 +100,7 @@ impl Replica {
 
     /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. This
     /// function is called when the election timer fires, normally one to two election timeouts after the last message
-    /// from the leader. So three timeouts also cover the time shortly before the leader fell silent.
+    /// from the leader. So the period of three timeouts reaches back to before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
         let period = self.options.election_timeout.times(3);
         self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < period)
@@ -117,7 +118,7 @@ impl Replica {
 
     /// The highest index that may be fetched, at most `chosen`. While bulk data moves on the link to the leader, a
     /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
-    /// limited to [`BulkTransfer::delivered_until`]. If this replica has every batch up to that limit, and a later
+    /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
     /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.followed_leader.filter(|_| self.links.votes());
@@ -126,13 +127,13 @@ impl Replica {
         else {
             return chosen;
         };
-        let delivered_until = transfer.delivered_until.min(chosen);
+        let drained_until = transfer.drained_until.min(chosen);
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
-        if delivered_until <= self.log.commit_index() && transfer.delivered_until < self.commits.highest_chosen() {
+        if drained_until <= self.log.commit_index() && transfer.drained_until < self.commits.highest_chosen() {
             self.probe(turn, leader);
         }
-        delivered_until
+        drained_until
     }
 
     fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
@@ -150,7 +151,7 @@ impl Replica {
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
-        transfer.delivered_until = transfer.delivered_until.max(probe.chosen.min(self.commits.highest_chosen()));
+        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.commits.highest_chosen()));
         if self.followed_leader == Some(from) {
             self.fetch_if_missing(turn, from);
         }

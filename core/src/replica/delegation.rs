@@ -15,9 +15,11 @@
 //! # Why it is live
 //! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is suspected
 //! for a while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed
-//! delegate costs time, never an index. In thrifty mode only a quorum is asked first, namely the reachable members with
-//! the lowest latency ([`super::latency`]). From the first retry on, every member is asked. A member that was left out
-//! learns from the commit index that it lacks an entry, and fetches it.
+//! delegate only delays a proposal, and leaves no gap in the log.
+//!
+//! In thrifty mode only a quorum is asked first, namely the reachable members with the lowest latency
+//! ([`super::latency`]). From the first retry on, every member is asked. A member that was left out learns from the
+//! commit index that it lacks an entry, and fetches that entry.
 
 use super::{
     Replica, Role,
@@ -42,7 +44,8 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A member that has been silent for this many heartbeat intervals is not among those asked first to accept a batch.
+/// A member that has been silent for this many heartbeat intervals counts as unhealthy. The leader leaves unhealthy
+/// members out when it chooses a delegate, or the acceptors to ask first.
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
@@ -88,7 +91,7 @@ impl Delegations {
 impl Replica {
     // ---- The leader: the choice of a delegate.
 
-    /// The replica that runs phase 2 for `batch`. `origin` is a follower that forwarded commands in it.
+    /// The replica that runs phase 2 for `batch`. `origin` is the follower that forwarded the batch's commands.
     pub(super) fn next_coordinator(&mut self, now: Time, batch: &Batch, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,
@@ -154,7 +157,7 @@ impl Replica {
     }
 
     /// Whether a member is likely to answer. A leader judges by the member's acknowledgements; a delegate judges only
-    /// by the link.
+    /// by whether it has a verified connection to the member.
     pub(super) fn is_healthy(&self, now: Time, node: NodeId) -> bool {
         let is_responsive = match &self.role {
             Role::Leader(leader) => self.acked_recently(leader, now, node),
@@ -192,7 +195,8 @@ impl Replica {
         let proposed = proposed.into_iter().flat_map(Window::unchosen).map(|(_, slot)| slot);
         let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.targets.is_some() || slot.coordinator != me));
         let send_times = delegation_send_times.chain(proposed.map(|slot| slot.sent));
-        // A proposal that is late but not retransmitted yet waits for the regular retry timer.
+        // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
+        // retry timer retransmits the proposal.
         let retry_timeout = self.latency().retry_timeout(&self.options);
         let due = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
         self.timers[Timer::Overdue] = due.unwrap_or(Time::NEVER);
@@ -223,6 +227,8 @@ impl Replica {
         self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
 
+    /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the
+    /// result is all other members except `holders`.
     fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
         let quorums = self.configuration.quorums();
         let mut quorum = holders;
@@ -305,8 +311,8 @@ impl Replica {
         let recipients = if self.options.explicit_commit { self.others() } else { NodeSet::only(view.node) };
         turn.send(recipients.without(self.me), PeerMessage::Chosen { view, index, digest });
         let entry = self.log.at(index);
-        let holds = |(accepted, batch): &(View, Batch)| *accepted == view && batch.digest() == digest;
-        if entry.accepted.as_ref().is_some_and(holds) && entry.unknown.is_none() {
+        let is_chosen = |(accepted_in, batch): &(View, Batch)| *accepted_in == view && batch.digest() == digest;
+        if entry.accepted.as_ref().is_some_and(is_chosen) && entry.unknown.is_none() {
             self.commit(turn, index, Learned::Counted);
         }
     }
@@ -345,8 +351,8 @@ impl Replica {
             if let Some(targets) = running.targets.filter(|_| running.resent == 0) {
                 turn.note(Note::Widened { index });
                 latency.late_after(now.since(running.sent));
-                for late in targets.difference(running.accepted).iter() {
-                    latency.suspect(late, now, options);
+                for late_member in targets.difference(running.accepted).iter() {
+                    latency.suspect(late_member, now, options);
                 }
             }
             (running.sent, running.resent) = (turn.now, running.resent + 1);

@@ -6,12 +6,17 @@
 //! index, and sends the newest of these *checkpoints* with its heartbeat acknowledgements. The leader compares the
 //! reported hash with its own hash at that index.
 //!
-//! Two hashes do not show which replica is wrong. A majority of the members decides, regardless of the quorum system.
-//! A replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
-//! counts toward that majority only if it agreed with the leader at the disputed index or a later one: a member that
-//! agreed only earlier may have been damaged since. A leader that can no longer have a majority on its side stops
-//! itself. With two members every difference stops the leader, because nothing shows which member should continue. The
-//! comparison decides nothing else, so late, lost and repeated reports do no harm; a new report follows each heartbeat.
+//! Two different hashes do not show which replica is wrong. So a majority of the members decides, regardless of the
+//! quorum system:
+//! - If a majority has the leader's hash, the leader sends `Diverged` to the follower that differs. That follower
+//!   confirms the difference against its own checkpoint, and stops. A member counts toward this majority only if it
+//!   agreed with the leader at the disputed index or a later one: a member that agreed only earlier may have been
+//!   damaged since.
+//! - If so many followers differ that the remaining members are no majority, the leader stops itself. With two members
+//!   every difference stops the leader, because nothing shows which member should continue.
+//!
+//! The comparison has no other effect, and each heartbeat triggers a new report. So late, lost and repeated reports do
+//! no harm.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{

@@ -2,9 +2,9 @@
 //!
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
-//! window of entries. The last of them is the *boundary* b. Then a new epoch begins, with views of its own, and so with
-//! an election among its own voters. Each epoch runs the ordinary protocol on its own range of the log. Quorums of
-//! different epochs need not intersect.
+//! window of entries. The index of the last of these entries is the *boundary* b. Then a new epoch begins. It has views
+//! of its own, so its voters first elect a leader. Each epoch runs the ordinary protocol on its own range of the log.
+//! Quorums of different epochs need not intersect.
 //!
 //! # The rules
 //! 1. *The boundary.* If the change is at index i and the window size is W, then b = i + W - 1. A leader proposes
@@ -12,55 +12,57 @@
 //!    leader knows that i is committed, and then the leader also knows b. Therefore no leader of the old epoch, however
 //!    outdated, proposes anything above b.
 //! 2. *Entering* takes three writes, each durable before the next one begins. The first stores all entries up to b, or
-//!    a snapshot of them. The second records that they are committed. The third stores the identity, with the new epoch
-//!    and a promise of one of its views.
+//!    a snapshot of them. The second records that those entries are committed. The third updates the disk's identity
+//!    file with the new epoch and with a promise of a view of that epoch.
 //!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. After
 //!    the third write, the replica rejects the old epoch. So a replica that rejects an epoch can serve all entries of
 //!    that epoch as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier epoch is rejected like
 //!    any message of an old view. A message of a later epoch is not processed. Such a message only proves that
-//!    everything up to b is committed, and the receiver fetches those entries. The latest `Prepare` is kept until the
-//!    receiver has entered that epoch, because the candidate waits for the receiver's promise.
-//! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. The leader
-//!    enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
+//!    everything up to b is committed, and the receiver fetches those entries. The receiver keeps the latest `Prepare`
+//!    of a later epoch until it has entered that epoch, because the candidate waits for the receiver's promise.
+//! 4. *The leader* broadcasts the commit index as soon as that index reaches b, so that all members enter together. The
+//!    leader enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
-//!    that still wait for their index are confirmed again in the next epoch. Leases end with their epoch, both those
-//!    held and those granted.
+//!    that still wait for their index are confirmed again in the next epoch. When a replica leaves an epoch, both the
+//!    lease that it holds and the lease that it has granted end.
 //! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
-//!    lists it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
-//!    enters like every other member, holding everything before the epoch. [`super::links`] says why the new disk's
-//!    votes are not mistaken for those of an earlier disk with the same member id. A leader without a vote in the next
-//!    epoch steps down.
+//!    lists it. A change can give a vote to a new disk, either to add a member or to replace a lost disk. The new disk
+//!    enters by rule 2 like every other disk, so it holds all entries before the epoch. [`super::links`] says why the
+//!    new disk's votes are not mistaken for those of an earlier disk with the same member id. A leader without a vote
+//!    in the next epoch steps down.
 //! 7. *Leaving.* A disk that has lost its vote stops when the new voters no longer need it: see [`super::learners`].
 //!
 //! # Why it is safe
-//! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log up to there. Only
-//!   voters that have entered the epoch vote on those entries, and these voters hold everything before the epoch. So a
-//!   candidate never decides an index of an earlier epoch: it starts above its commit index, and a replica that has
-//!   lost an older entry fetches that entry before it campaigns.
+//! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log, which holds the
+//!   changes. Only voters that have entered the epoch vote on the epoch's entries, and these voters hold all earlier
+//!   entries. So a candidate never decides an index of an earlier epoch: it starts above its commit index, and a
+//!   replica that has lost an older entry fetches that entry before it campaigns.
 //! - *A new disk* knows nothing of the lost disk's acceptances and promises. Those matter only in the old epoch, in
-//!   which the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
+//!   which the new disk does not vote. In that epoch, the lost disk counts as a voter that never answers, and quorums
+//!   tolerate such a voter.
 //! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before the identity is
 //!   durable, the disk is still in the old epoch, and the replica repeats the writes of rule 2: nothing was promised in
 //!   the new epoch. If power fails everywhere after the identity is durable, the record of the second write shows that
 //!   b is committed, although no member may vote on b any more.
-//! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
+//! - *Late, repeated and reordered messages* either belong to an earlier epoch and are rejected (rule 3), or belong to
+//!   the current epoch, where the ordinary protocol handles them.
 //! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. It proposes nothing
 //!   above b. All indexes up to b are committed already, so it can only propose the committed batches again.
 //! - *Reads at the old leader*: without delegates, the old leader is the first to know that b is committed, and stops
 //!   answering reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index
-//!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. One of
-//!   the members that answer has accepted b, so the read waits for b as well.
+//!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. If the
+//!   next epoch is active, one of the members that answer has accepted b, so the quorum read waits for b as well.
 //!
 //! # Why it is live
 //! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
-//! entered, none rejects the old epoch, and its voters finish it. There is one exception, which needs two conditions.
-//! First, disk damage destroys the same entry of the old epoch at every member that has entered. Second, the remaining
-//! members contain no phase 2 quorum of the old epoch.
+//! entered, none rejects the old epoch, so the voters of the old epoch can finish it. There is one exception, which
+//! needs two conditions. First, disk damage destroys the same entry of the old epoch at every member that has entered.
+//! Second, the remaining members contain no phase 2 quorum of the old epoch.
 //!
-//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, one damaged
-//! member is enough to cause this, if that member fails before it has told the others that the epoch is over. Nothing
-//! false is served, but the cluster is unavailable.
+//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, phase 2 needs
+//! every member. So one damaged member is enough to cause this, if that member fails before it has told the others that
+//! the epoch is over. The cluster serves no wrong data, but it is unavailable.
 
 use super::{
     Replica, Role,
@@ -91,7 +93,7 @@ pub(super) struct Epochs {
     pub(super) is_entering: bool,
     /// Whether this disk had a vote in an earlier epoch and has none now.
     pub(super) is_removed: bool,
-    /// When a removed member stops.
+    /// The time at which this member will stop, if it has been removed.
     pub(super) leaves_at: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
     latest_view: View,
@@ -140,7 +142,7 @@ impl Replica {
         self.log.history().end_of(self.epoch())
     }
 
-    /// Whether everything that this epoch decides is committed here. Then nothing is left to do in it.
+    /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
     #[inline]
     pub(super) fn epoch_is_over(&self) -> bool {
         self.epoch_boundary().is_some_and(|boundary| self.log.commit_index() >= boundary) && !self.has_lost_state()
@@ -161,7 +163,7 @@ impl Replica {
     /// The peers to ask for committed entries.
     pub(super) fn fetch_sources(&self) -> NodeSet {
         // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
-        // voters for learners.
+        // voters for learners, so it must ask learners too.
         let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
         if may_be_behind || voters.is_empty() { self.links.known() } else { voters }
@@ -194,7 +196,7 @@ impl Replica {
         let recorded_end = self.epochs.recording_end.take().expect("the end was being recorded");
         let next = self.log.history().epoch_after(self.log.commit_index());
         if next.first > recorded_end.next() {
-            // Another epoch has ended meanwhile. Its end is recorded first.
+            // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
             return;
         }
         let EpochConfiguration { epoch, first, configuration, disks, .. } = next.clone();
@@ -287,7 +289,7 @@ impl Replica {
 
     fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Prepare { view, from: first } = message
-            && self.epochs.deferred_prepare.is_none_or(|(_, deferred_prepare, _)| deferred_prepare < *view)
+            && self.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
         {
             self.epochs.deferred_prepare = Some((from, *view, *first));
         }
@@ -301,18 +303,20 @@ impl Replica {
         if self.epochs.latest_view.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
             return;
         }
-        // If the change is not committed here yet, it lies above the commit index, and the epoch ends a window later.
+        // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
+        // window above the commit index.
         let earliest_boundary = self.log.commit_index().plus(self.configuration.window());
         self.commits.note_commit_index(self.epoch_boundary().unwrap_or(earliest_boundary));
         self.fetch_if_missing(turn, peer);
     }
 
     /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
-    /// it.
+    /// the leader's messages.
     fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
-            // Only a disk with a vote sends a message with a view of this epoch, so the link's record is wrong.
+            // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
+            // disk is at the other end of the link.
             self.links.unverify(from);
         }
         let commit_index = match message {

@@ -4,24 +4,28 @@
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
 //! their digests and their locations in the journal.
 //!
-//! A follower cannot evict the batches that it accepts while it waits for older batches or for a snapshot. At twice the
-//! limit it stops accepting new batches, and fetches them later.
+//! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
+//! cannot evict them. When its log's memory reaches twice the limit, the follower stops accepting new batches, and
+//! fetches them later.
 //!
 //! # Why it is safe
-//! Only a batch that is committed, executed and durable is evicted, so it is needed only by peers. Every decision about
-//! an index depends on views and digests alone, and those stay. Eviction writes nothing, so a crash changes nothing. A
-//! batch that is read back must match its digest, and is committed, so it is valid in any view and at any later time.
+//! A batch is evicted only if it is committed, executed and durable, so only peers still need it. Every decision about
+//! an index depends on views and digests alone, and those stay in memory. Eviction writes nothing, so a crash changes
+//! nothing. A batch that is read back must match its digest. Because the batch is committed, it is valid in any view
+//! and at any later time.
 //!
-//! A node that opens with a damaged snapshot evicts batches without executing them. That node then installs only a
-//! snapshot that covers the evicted batches. A follower that stops accepting is safe too, because a proposal that it
-//! drops is like a lost message.
+//! There is one exception: a node that starts with a damaged snapshot evicts batches without executing them. That node
+//! then installs a snapshot only if the snapshot covers the evicted batches.
+//!
+//! It is also safe for a follower to stop accepting, because a proposal that it drops is like a lost message.
 //!
 //! # Why it is live
 //! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
 //! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
 //!
-//! A follower that stops accepting still fetches. If the leader needs that follower's vote, the leader's commit index
-//! stops advancing. That lets the follower catch up, and it then accepts the retransmitted proposal.
+//! A follower that stops accepting proposals still fetches committed entries. If the leader needs that follower's vote,
+//! the leader's commit index stops advancing. So the follower can catch up, and then accepts the retransmitted
+//! proposal.
 
 use super::{Replica, turn::Turn};
 use crate::{
@@ -32,7 +36,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// A peer's request that waits for the disk. Each peer has at most one.
+/// A peer's request for evicted batches, while the disk reads them. Each peer has at most one such request.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRead {
     op: OpId,
@@ -45,7 +49,7 @@ pub(super) struct PendingRead {
 pub(super) enum BatchRequest {
     /// `Fetch`, with its nonce.
     Fetch((Incarnation, u64)),
-    /// A candidate's `BatchesAsk`.
+    /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
     Omitted,
 }
 
@@ -64,8 +68,9 @@ impl Replica {
         }
     }
 
-    /// Whether the log's memory is full, and a batch at `index` could not be executed soon. With implicit commits, a
-    /// follower that is up to date may trail a proposal by up to two windows.
+    /// Whether the log uses more than twice its memory limit, and a batch at `index` could not be executed soon. The
+    /// check allows a distance of two windows from the commit index to `index`, because with `implicit_commit` even an
+    /// up-to-date follower can be that far behind.
     #[inline]
     pub(super) fn is_too_far_behind(&self, index: Index) -> bool {
         self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64
@@ -88,7 +93,7 @@ impl Replica {
         let evicted = (first.0..=last.0).take(limits.fetch_entries).map_while(|index| self.log.evicted(Index(index)));
         match turn.journal.read_batches(evicted.map(|evicted| evicted.location), limits.fetch_bytes, turn.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
-            // The snapshot that replaces these batches is being sealed. The peer asks again.
+            // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
             None => turn.ignore(Ignored::NotRunning),
         }
     }

@@ -11,18 +11,24 @@
 //! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
 //! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
 //!
-//! The retry of a large write that this replica has executed is forwarded without its payload. That is safe because the
-//! retry can only be chosen at an index above the one that executed the write, where the session does not execute it.
+//! If a client retries a large write that this replica has already executed, the retry is forwarded without its
+//! payload. That is safe because the retry can only be chosen at a higher index than the original write. There the
+//! session recognizes the retry as a duplicate, and does not execute it.
 //!
 //! # Why clients get correct outcomes
 //! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
 //! leader refuses for overload is *not done*: no other copy of the message can queue it.
 //!
-//! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
-//! when the leader rejects the message, when the leader does not report the command's index in time, when that index is
-//! not executed here in time, when this replica learns of another view, or when a different batch is executed at the
-//! reported index. A client that retries learns the result of its request: the session remembers the result, and a
-//! command that was queued twice is executed once.
+//! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). These are the
+//! other failures:
+//! - The leader rejects the message.
+//! - The leader does not report the command's index in time.
+//! - This replica does not execute the batch at that index in time.
+//! - This replica learns of another view.
+//! - A different batch is executed at the reported index.
+//!
+//! A client that retries learns the result of its request: the session remembers the result, and a command that was
+//! queued twice is executed once.
 
 use super::{
     Replica, Role,
@@ -45,8 +51,8 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// A refusal can be merged into the preceding `Forwarded` message. At most this many of the latest outputs are searched
-/// for that message.
+/// How many of the latest outputs [`report_refusal`] searches for a preceding `Forwarded` message, into which it can
+/// merge a refusal.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
@@ -138,10 +144,10 @@ impl Forwards {
 
     pub(super) fn audit(&self) -> AuditResult {
         audit::compare("waiters of forwarded commands", self.waiting, self.waiters().count())?;
-        let is_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
-        audit::require(is_released, "an answered message occupies the send window")?;
-        let is_answered = self.proposed.keys().all(|index| *index > self.applied);
-        audit::require(is_answered, "a client waits for a batch that was executed")?;
+        let is_window_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
+        audit::require(is_window_released, "an answered message occupies the send window")?;
+        let are_all_unexecuted = self.proposed.keys().all(|index| *index > self.applied);
+        audit::require(are_all_unexecuted, "a client waits for a batch that was executed")?;
         self.backlog.audit(self.waiters())
     }
 
@@ -213,7 +219,8 @@ impl Forwards {
 impl Replica {
     // ---- The follower.
 
-    /// Whether this replica forwards this client's commands and leader reads, instead of redirecting the client.
+    /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
+    /// applies to commands, and to reads that need the leader.
     pub(super) fn forwards_for(&self, connection: ConnectionId) -> bool {
         self.options.participant == Participant::Forward || connection.is_local()
     }
@@ -222,7 +229,8 @@ impl Replica {
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let is_voter = self.is_running() && self.links.votes();
         let leader = self.followed_leader.filter(|leader| *leader != self.me && is_voter);
-        // A pre-candidate's leader may still be alive: a mere hint from a client may have triggered the pre-vote.
+        // A pre-candidate keeps forwarding, because its leader may still be alive: a client's mere suggestion of an
+        // election can start a pre-vote.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
     }
@@ -303,7 +311,7 @@ impl Replica {
     ///
     /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
     /// would only add load.
-    pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
+    pub(super) fn time_out_forwards(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;
         }
@@ -360,7 +368,7 @@ impl Replica {
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
         if matches!(outcome, ForwardOutcome::Overloaded { retry_after, .. } if retry_after > Span::ZERO) {
             // If this replica did not back off, it would fill the link's queue with commands that the leader refuses.
-            // Its acceptances would wait in that queue, so the leader would commit less and refuse more.
+            // This replica's acceptances would wait in that queue, so the leader would commit less and refuse more.
             forwards.backlog.back_off();
         }
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
@@ -377,9 +385,9 @@ impl Replica {
                 return proposed.commands.extend(waiters.into_iter().map(command));
             }
         }
-        // The commands were refused, or were proposed at an index that has another batch, or were executed here before
-        // their index was known. In the last case this replica no longer has the reply, but the session remembers the
-        // reply for a retry.
+        // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
+        // this replica executed that index before the report arrived. In the last case the client has to retry, and
+        // then gets the reply that its session remembers.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
@@ -390,8 +398,8 @@ impl Replica {
         }
     }
 
-    /// The clients that wait for the batch executed at `index`, each with the position of its command. Clients whose
-    /// command is not at the reported position are refused: their outcome is unknown.
+    /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
+    /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
     pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
         self.forwards.applied = index;
         if self.log.committed(index).is_some_and(Batch::is_large) {
@@ -462,8 +470,8 @@ impl Replica {
     }
 }
 
-/// Reports the index and position of each forwarded command in this batch to the follower that sent it. `waiters` has
-/// one entry for each command, starting at position `at`.
+/// Tells the followers at which index and position their forwarded commands are proposed. `waiters` has one entry for
+/// each command of the batch at `index`, starting at position `at`.
 #[inline]
 pub(super) fn report_positions<'a>(
     turn: &mut Turn,

@@ -1,13 +1,13 @@
 //! Latency tracking of peers: which members are fast, and when a batch counts as late.
 //!
-//! A leader that asks only a quorum, or uses delegates, should pick the fast members. Heartbeats measure all members
-//! alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a slow member
-//! that is left out is still measured, and is used again once it has recovered.
+//! A leader that sends each batch only to a quorum, or uses delegates, should pick the fast members. Heartbeats measure
+//! all members alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
+//! slow member that is left out is still measured, and is used again once it has recovered.
 //!
-//! - *Round trip*: the estimate rises at once to a slower answer, and falls by an eighth with each faster one. So a
-//!   member that was slow a moment ago is not trusted after one good answer, and the choice of members does not flap.
-//!   For an unanswered heartbeat, the time since it was sent counts as the round trip, so a silent member is known to
-//!   be slow.
+//! - *Round trip*: a measurement above the estimate replaces it at once, but a lower measurement reduces the estimate
+//!   by at most an eighth. So a member that was slow a moment ago is not trusted after one good answer, and the choice
+//!   of members does not flap. For an unanswered heartbeat, the time since it was sent counts as the round trip, so a
+//!   silent member is known to be slow.
 //! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
 //!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
 //!   such as a pause of the leader, favours none of them.
@@ -34,7 +34,7 @@ use alloc::collections::BTreeMap;
 
 /// The lag of a suspected member. It exceeds every measured lag.
 pub(super) const SUSPECTED: u32 = u32::MAX;
-/// An estimate falls by `1 / DECAY_DIVISOR` of its value with each faster answer.
+/// One measurement reduces an estimate by at most `1 / DECAY_DIVISOR` of its value.
 const DECAY_DIVISOR: u64 = 8;
 /// Round trips that differ by less than `1 / NOISE_DIVISOR` of a heartbeat interval count as equal.
 const NOISE_DIVISOR: u64 = 32;
@@ -53,7 +53,7 @@ pub(super) struct PeerLatency {
 
 #[derive(Clone, Debug, Default)]
 struct PeerStats {
-    /// The round of the earliest heartbeat that is still unanswered, and when it was sent.
+    /// The round (sequence number) of the earliest heartbeat that is still unanswered, and when it was sent.
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<Span>,
@@ -138,7 +138,7 @@ impl PeerLatency {
     }
 }
 
-/// The estimate `previous` after one more measurement.
+/// The new estimate, given the `previous` estimate and one more measurement.
 fn updated_estimate(previous: Option<Span>, measured: Span) -> Span {
     previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY_DIVISOR)))
 }

@@ -1,14 +1,17 @@
 //! The state of a leader in its view, and the log time that it issues.
 //!
 //! # Log time
-//! Each client batch carries a timestamp, the log time. A new leader starts from the log time of its state after it has
-//! applied the recovered range. It adds the time that has passed on its own monotonic clock since then, in steps of at
-//! most [`STAMP_STEP_MAX`]. The leader does not start from a stamp that an earlier leader may have issued and lost, so
-//! no time is counted twice (H13). Because the steps are bounded, a leader that resumes after a suspension does not
-//! expire every session before clients can send a keep-alive. So log time may lag behind real time, and runs ahead of
-//! it only by the rate error of the clocks. A stamp also records the leader's view and the index from which the leader
-//! counted time, because the batch may be committed after batches of another leader
-//! ([`StampFilter`](crate::service::session::StampFilter)).
+//! Each client batch carries a timestamp, the log time. A new leader first applies the batches that phase 1 has
+//! recovered, and starts from the log time of the resulting state. The leader then adds the time that passes on its own
+//! monotonic clock, in steps of at most [`STAMP_STEP_MAX`]. The leader does not start from a stamp that an earlier
+//! leader may have issued and lost, so no time is counted twice (H13).
+//!
+//! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
+//! can send a keep-alive. So log time may lag behind real time. It runs ahead of real time only by the drift of the
+//! clocks.
+//!
+//! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
+//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
     Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
@@ -56,8 +59,8 @@ pub(super) struct Leader {
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
-    /// The nonce of each follower's latest forwarded message, for each lane. The `bool` in the key is false for
-    /// ordinary commands, and true for urgent commands and configuration changes.
+    /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
+    /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
     pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
     pub(super) latency: PeerLatency,
@@ -65,14 +68,15 @@ pub(super) struct Leader {
     pub(super) adaptive_thrifty: AdaptiveThrifty,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     pub(super) delegation_count: u64,
-    /// The rest of the recovered range. Each of these batches is still to be proposed, or kept if it is already
-    /// committed.
+    /// The part of the recovered range that is still to be processed. The leader proposes each of these batches, unless
+    /// the batch is already committed.
     pub(super) recovery_plan: VecDeque<(Index, Decision)>,
     /// Up to this index an earlier leader may have made proposals that no promise reported. These indexes are filled
     /// with no-ops before any request is proposed.
     pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
-    /// Everything up to here must be committed so that some replica can complete the repair of its log.
+    /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
+    /// need these indexes to be committed before it can complete the repair of its log.
     pub(super) fill_until: Index,
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
     /// commands.
@@ -96,10 +100,11 @@ pub(super) struct Leader {
 /// The last heartbeat acknowledgement of one follower.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ack {
+    /// The number of the acknowledged heartbeat.
     pub(super) round: u64,
     /// When the acknowledgement arrived.
     pub(super) received_at: Time,
-    /// When the follower was last heard: the arrival of this acknowledgement, or of later bulk data.
+    /// When the leader last heard from the follower: the arrival of this acknowledgement, or of later bulk data.
     pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
@@ -145,7 +150,7 @@ impl Leader {
         }
     }
 
-    /// Records that `peer` has answered the proposal at `index`, which means that no earlier batch is in flight to it.
+    /// Records that `peer` has answered the proposal at `index`, so no earlier batch is still in flight to `peer`.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
         if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
@@ -173,9 +178,10 @@ impl Leader {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
-    /// Whether `batch`, committed at `index`, proves that a later view exists: this leader has proposed a different
-    /// batch there, or none yet. A later view may also have chosen the same batch that this leader proposed. That case
-    /// is harmless: everything that this leader says about the batch is still true.
+    /// Whether `batch`, committed at `index`, proves that a later view exists. It does if this leader has proposed a
+    /// different batch at `index`, or has not reached `index` yet. A later view may also have chosen the same batch
+    /// that this leader proposed. That case goes undetected, but is harmless: everything that this leader says about
+    /// the batch is still true.
     pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
         let planned =
             || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
@@ -185,15 +191,16 @@ impl Leader {
         }
     }
 
-    /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk, unless
-    /// the peers have already chosen it. Proposing the requests before that sync ends would not make them durable any
-    /// sooner.
+    /// Whether to hold back queued requests. True while the last proposal is still being synced to the leader's own
+    /// disk, unless the peers have already chosen that proposal. Proposing the requests before that sync ends would not
+    /// make them durable any sooner.
     pub(super) fn waits_for_own_sync(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
     }
 
-    /// Whether the first unchosen proposal is at or below `index`, and was retransmitted or had a late delegate.
+    /// Whether the first unchosen proposal is at or below `index`, and is delayed: either it was retransmitted, or
+    /// a delegate did not finish phase 2 for it in time.
     pub(super) fn is_stalled_up_to(&self, index: Index) -> bool {
         self.window
             .unchosen()
@@ -228,7 +235,7 @@ mod tests {
     #[test]
     fn earlier_commit_index_is_at_least_one_interval_old() {
         let mut leader = Leader::new(View::ZERO, Index(1), VecDeque::new(), Time::ZERO);
-        // The commit index equals the time.
+        // Each sample uses the time as its commit index, so `expected` shows when the sample was taken.
         for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
             leader.sample(Index(now), Time(now), Span(10));
             assert_eq!(

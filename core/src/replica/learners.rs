@@ -1,25 +1,25 @@
 //! Learners: disks of the cluster without a vote. A learner is either a new disk that is waiting to become a voter, or
 //! a removed disk.
 //!
-//! Both ends of a link to a learner periodically report their [`PeerStatus`] in a `Standing` message. So a learner
-//! learns the latest epoch and commit index from any member, even if it does not know the leader's address yet, and the
-//! leader knows which learners are up to date. A learner only fetches committed entries and snapshots, which are valid
-//! in every epoch.
+//! Both ends of a link to a learner periodically report their [`PeerStatus`] in a `Standing` message. So any member
+//! can tell a learner the latest epoch and commit index, even if the learner does not know the leader's address yet.
+//! The reports also tell the leader which learners are up to date. A learner fetches only committed entries and
+//! snapshots, and both are valid in every epoch.
 //!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
 //! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
 //! quorum has entered the epoch and holds all earlier entries. Until then, the removed disks might be the only ones
-//! that can finish the old epoch. Every leader proposes that first entry, even without clients.
+//! that can finish the old epoch. Every leader of the new epoch proposes that first entry, even if no client writes.
 //!
 //! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
 //! leader promotes a disk only if the disk has asked, in the leader's epoch, to become a voter. A removed disk never
-//! asks: its identity records the new epoch and the removal in the same update.
+//! asks, because its identity file records the new epoch and the removal in the same update.
 //!
 //! # Why lost, late and repeated reports do no harm
-//! An epoch and a commit index remain valid once reported. A report identifies its disk, so it is not mistaken for a
-//! report of another disk with the same id. A late report can only delay a change, or make a leader think that a
-//! learner has just responded.
+//! An epoch and a commit index remain valid once reported. A report carries the nonce of its disk, so it is not
+//! mistaken for a report of another disk with the same member id. A late report can only delay a configuration change,
+//! or make a leader think that a learner has just responded.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -53,7 +53,7 @@ impl Replica {
         turn.send(to, PeerMessage::Standing(Box::new(status)));
     }
 
-    /// Handles the status of a peer in this epoch or an earlier one.
+    /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
     pub(super) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
         if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
@@ -79,7 +79,7 @@ impl Replica {
         self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
-    /// Stops a removed member once the new voters no longer need it, after a delay of one election timeout. During the
+    /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {

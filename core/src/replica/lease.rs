@@ -1,5 +1,5 @@
 //! Leader leases: a leader answers reads alone for a bounded time after a phase 2 quorum acknowledged its heartbeat.
-//! Leases are off by default, because they alone need clocks for safety. They rely on the bound
+//! Leases are off by default, because they are the only feature whose safety depends on clocks. They rely on the bound
 //! [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
@@ -9,34 +9,35 @@
 //!    candidacy.
 //! 2. A member that has just started may have granted a lease before the restart, and does not know to whom. So it
 //!    promises no new view until one lease duration has passed since its start.
-//! 3. A leader holds a lease once its window is open and a phase 2 quorum (counting the leader) has acknowledged a
-//!    heartbeat round. It then answers reads alone for
+//! 3. A leader holds a lease once its window is open (it has committed and applied the batches that it recovered), and
+//!    a phase 2 quorum (counting the leader) has acknowledged a round of heartbeats. It then answers reads alone for
 //!    [`Lease::safe_duration`](crate::configuration::Lease::safe_duration), measured on its own clock from when it
 //!    *sent* the round. It records a read index, as for other leader reads, and the read waits until that index is
 //!    applied.
 //! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`super::transfer`]).
 //!
 //! # Why this is linearizable
-//! The clock is read once, after the read has arrived. **Claim**: while a lease of view v is valid, the members that
-//! have promised more than v contain no phase 1 quorum. So everything chosen by then was chosen in v or recovered by
-//! v's leader, and is not above the read index. With delegates that index is the highest one proposed, because
-//! delegates may know before the leader that a batch is chosen. Waiting for the index to be applied delays the read,
-//! but does not make its result stale.
+//! The leader checks its clock once per read, after the read has arrived. **Claim**: while a lease of view v is valid,
+//! the members that have promised a view above v contain no phase 1 quorum. So every batch that is chosen at the time
+//! of the check was chosen in v or recovered by v's leader, and is not above the read index. If the leader uses
+//! delegates, the read index is the highest proposed index, because a delegate may know before the leader that a batch
+//! is chosen. Waiting for the index to be applied delays the read, but does not make its result stale.
 //!
 //! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. That quorum
 //! intersects the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each
-//! intersects every phase 2 quorum.) Take a member m of both, and its first promise above v. m acknowledged the round
-//! before that promise, because afterwards it would have rejected the heartbeat. If m is the leader of v, or promised a
-//! later view of that leader, then v has no leader any more, and its lease is void. Otherwise rule 1 delayed m's
-//! promise:
-//! - m answered a `Prepare`, or started a candidacy itself. A grant does not keep m from following the leader of a
-//!   higher view, but there was no such leader yet, because leading takes the promises of a phase 1 quorum.
-//! - m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats of v
-//!   only. If it crashed in between, rule 2 applies.
-//! - m's grant had not been released. Only the leader of v releases the grant, and only after it has stopped leading. m
-//!   accepts the release only while v is its highest promise, so a release cannot end a grant to a later view.
+//! intersects every phase 2 quorum.) Take a member m of both quorums, and its first promise above v. Member m
+//! acknowledged the round before that promise, because afterwards it would have rejected the heartbeat. If m is the
+//! leader of v, or promised a later view of that leader, then v has no leader any more, and the lease of v is void.
+//! Otherwise rule 1 delayed m's promise, for these reasons:
+//! - Member m made the promise by answering a `Prepare`, or by starting a candidacy itself. The only other way is to
+//!   follow the leader of a higher view, which a grant does not prevent. But there was no such leader yet, because
+//!   leading takes the promises of a phase 1 quorum.
+//! - Member m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats
+//!   of v only. If it crashed in between, rule 2 applies.
+//! - The grant had not been released. Only the leader of v releases the grant, and only after it has stopped leading.
+//!   Member m accepts the release only while v is its highest promise, so a release cannot end a grant to a later view.
 //!
-//! So the whole duration passed on m's clock between receiving the round and promising more than v. The round was
+//! So the whole duration passed on m's clock between receiving the round and promising a view above v. The round was
 //! received after it was sent. By the bound on clock errors, more than the safe duration has then passed on the
 //! leader's clock, so its lease was over: a contradiction. A member that acknowledged a later round counts for an
 //! earlier one too, because its grant began later still.
@@ -52,12 +53,12 @@
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
 //!   relies on nothing granted to the old one. Its followers may promise the new view at once, because their grants are
 //!   to the same leader.
-//! - *A leader that installs a snapshot*, or is overtaken, steps down first. Reads that its lease has confirmed, and
-//!   that still wait for their index, are then refused like all other reads.
+//! - *A leader that installs a snapshot*, or that a later view has overtaken, steps down first. Reads that its lease
+//!   has confirmed, and that still wait for their index, are then refused like all other reads.
 //! - *Quorum reads* ask a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls back
 //!   to a leader read checks the lease at that moment, not at its arrival.
-//! - *Clocks* have a limited resolution, and a driver makes each reading strictly later than the one before. So a
-//!   reading may be ahead of the clock, by less than the transit time of a message.
+//! - *Clocks* have a limited resolution, and a driver makes each reading strictly later than the one before. So the
+//!   time that the node sees may be ahead of the actual clock, by less than the transit time of a message.
 //!
 //! # What it costs
 //! After a leader dies, no other is elected until the dead leader's lease is over. If an election needs a member that
@@ -107,7 +108,7 @@ impl Grants {
 /// The lease that a leader holds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderLease {
-    /// Rounds that no phase 2 quorum has acknowledged yet, and when they were sent.
+    /// The heartbeat rounds that no phase 2 quorum has acknowledged yet, and when they were sent.
     rounds: VecDeque<(u64, Time)>,
     /// When the leader sent the last round that a phase 2 quorum has acknowledged.
     since: Option<Time>,
@@ -124,7 +125,7 @@ impl LeaderLease {
     }
 
     /// Renews the lease from the latest round that a quorum has acknowledged by now. A member that acknowledged one
-    /// round counts for all earlier ones.
+    /// round counts for all earlier ones. `by_quorum` tells whether a phase 2 quorum has acknowledged a round.
     pub(super) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
         while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| by_quorum(*round)) {
             self.since = Some(sent);

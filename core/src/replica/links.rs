@@ -1,12 +1,12 @@
 //! The handshake of every link (`Hello`), and the bootstrap of the cluster.
 //!
-//! A disk is identified by its nonce, not by the node id written on it. An emptied or replaced directory with a known
-//! id has forgotten its promises and must not vote (H12). So every link starts with `Hello`, and all other messages are
-//! ignored until the peer's disk and incarnation have been verified.
+//! A disk (a data directory) is identified by its random nonce, not by the node id written on it. An emptied or
+//! replaced directory with a known id has forgotten its promises and must not vote (H12). So every link starts with
+//! `Hello`, and all other messages are ignored until the peer's disk and incarnation have been verified.
 //!
 //! # Bootstrapping
-//! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes
-//! two steps, so that two sets of disks can never start under the same ids:
+//! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
+//! Bootstrapping takes two steps, so that two sets of disks can never start under the same node ids:
 //! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
 //! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
 //!    `Hello` from a member that is already complete is also enough. A complete member starts the protocol.
@@ -17,13 +17,13 @@
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
-//! a change lists. A disk of the same cluster without a vote is a *learner*: either a disk that was removed, or a new
-//! disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an emptied directory, it
-//! knows the list of nonces and the cluster id from the bootstrap. A learner follows the log and serves it
-//! ([`super::learners`]). A link belongs to the disk that last sent `Hello` on it, and votes that arrive on the link
-//! count only if that disk has a vote.
+//! a configuration change names. A disk of the same cluster without a vote is a *learner*: either a disk that was
+//! removed, or a new disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an
+//! emptied directory, a disk that has joined knows the cluster id and the bootstrap's list of nonces. A learner follows
+//! the log and serves log entries to peers ([`super::learners`]). A link belongs to the disk that last sent `Hello` on
+//! it, and votes that arrive on the link count only if that disk has a vote.
 //!
-//! # Why a vote cannot be mistaken for one of another disk
+//! # Why a vote is never attributed to the wrong disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
 //!   configuration of its own epoch, and enters an epoch only with the configuration recorded in the log.
 //! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Answers without a
@@ -61,11 +61,12 @@ pub(super) struct Links {
     nonce: DiskNonce,
     /// The highest [level] that this node supports.
     level: u32,
+    /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
     bootstrap: Option<(ClusterId, Vec<DiskNonce>)>,
     /// Whether `bootstrap` is durable here.
-    bootstrapped: bool,
+    is_bootstrap_durable: bool,
     is_bootstrap_complete: bool,
     /// Members that have reported that the bootstrap is durable on their disk.
     bootstrapped_members: NodeSet,
@@ -90,13 +91,13 @@ struct Peer {
     linked_disk: Option<DiskNonce>,
     /// The latest incarnation seen of each disk.
     incarnations: BTreeMap<DiskNonce, Incarnation>,
-    /// When the peer last connected or fetched old entries.
+    /// The last time that the peer may have been behind: when it connected, or when it fetched old entries.
     lagged_at: Time,
     /// When the link to the voting disk last went down.
     went_down_at: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
-    /// The settings that the peer was started with, if it has reported them. They are kept when the member goes down,
+    /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
     /// because that is when operators need them.
     launch: Option<Box<Launch>>,
     /// The latest status report from the disk on the link, and when it arrived.
@@ -124,7 +125,7 @@ impl Links {
             nonce: identity.nonce,
             level: config.options.level,
             genesis: identity.genesis,
-            bootstrapped: identity.bootstrapped.is_some(),
+            is_bootstrap_durable: identity.bootstrapped.is_some(),
             bootstrap: identity.bootstrapped.clone(),
             is_bootstrap_complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
             bootstrapped_members: NodeSet::EMPTY,
@@ -267,16 +268,17 @@ impl Links {
         {
             peer.incarnations.remove(&old);
         }
-        let is_new = is_up && peer.linked_disk != Some(hello.nonce);
-        if is_new {
+        let is_newly_bound = is_up && peer.linked_disk != Some(hello.nonce);
+        if is_newly_bound {
             (peer.linked_disk, peer.lagged_at) = (Some(hello.nonce), now);
             self.classify(from);
         }
-        is_new
+        is_newly_bound
     }
 
-    /// Marks the link unverified until the peer answers another `Hello`. Called when a message from `peer` cannot have
-    /// come from the disk recorded for this link. In that case a delayed `Hello` was mistaken for a current one.
+    /// Marks the link as unverified until the peer sends another `Hello`. Besides a reset of the link, the reason may
+    /// be a message from `peer` that cannot have come from the disk recorded for this link. Such a message shows that a
+    /// delayed `Hello` was mistaken for a current one.
     pub(super) fn unverify(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked_disk = None;
         self.classify(peer);
@@ -304,12 +306,12 @@ impl Links {
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
-        self.bootstrap.as_ref().filter(|_| self.bootstrapped).map(|(cluster, _)| *cluster)
+        self.bootstrap.as_ref().filter(|_| self.is_bootstrap_durable).map(|(cluster, _)| *cluster)
     }
 
     /// The bootstrap, once it is durable here.
     pub(super) fn bootstrapped(&self) -> Option<BootstrapInfo> {
-        let (cluster, disks) = self.bootstrap.clone().filter(|_| self.bootstrapped)?;
+        let (cluster, disks) = self.bootstrap.clone().filter(|_| self.is_bootstrap_durable)?;
         Some(BootstrapInfo { cluster, disks, genesis: self.genesis })
     }
 
@@ -337,7 +339,7 @@ impl Links {
         self.peer(id).level
     }
 
-    /// Whether the binary of a peer is known not to support this level.
+    /// Whether the peer has announced a highest supported level below `level`.
     pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)
     }
@@ -381,7 +383,7 @@ impl Links {
 }
 
 impl Replica {
-    /// Starts the protocol: the journal has made this incarnation durable.
+    /// Starts the protocol. Called once the journal has made this incarnation durable.
     pub fn start(&mut self, turn: &mut Turn) {
         self.bootstrap(turn, None);
         self.complete_bootstrap(turn, false);
@@ -389,7 +391,8 @@ impl Replica {
         self.await_leader(turn);
     }
 
-    /// Waits an election timeout for an existing leader or candidate. A single member campaigns at once.
+    /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
+    /// the member campaigns at once.
     fn await_leader(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
         if self.others().is_empty() {
@@ -428,23 +431,23 @@ impl Replica {
         }
     }
 
-    fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, answer: bool) {
+    fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, wants_answer: bool) {
         let hello = Hello {
             levels: (level::FIRST_LEVEL, self.links.level),
             node: self.me,
             nonce: self.links.nonce,
             incarnation: self.incarnation,
-            bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.bootstrapped),
+            bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.is_bootstrap_durable),
             complete: self.links.is_bootstrap_complete,
             genesis: self.links.genesis,
-            answer,
+            answer: wants_answer,
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         // A new cluster reaches `INSIGHT_LEVEL` without a reconfiguration, so only the journal records that level.
-        let journal_level = Some(turn.journal.level()).filter(|marked| *marked >= level::INSIGHT_LEVEL);
+        let journal_level = Some(turn.journal.level()).filter(|recorded| *recorded >= level::INSIGHT_LEVEL);
         let level_min = journal_level.unwrap_or(0).max(self.log.history().level());
         let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) = self.links.link_refusal(from, &hello, requirements) {
@@ -453,7 +456,7 @@ impl Replica {
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
         }
         if self.links.bootstrap.is_none() && !self.members().contains(from) {
-            // Only the first members take part in the bootstrap. A learner repeats its `Hello`.
+            // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
             return turn.ignore(Ignored::NotRunning);
         }
         if let Some((_, nonces)) = &hello.bootstrapped
@@ -464,12 +467,12 @@ impl Replica {
             return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
         }
         let is_learner = self.links.is_learner(from, &hello);
-        let is_new = self.links.record_hello(from, &hello, turn.now);
-        if is_new {
+        let is_newly_bound = self.links.record_hello(from, &hello, turn.now);
+        if is_newly_bound {
             turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
-            // A learner has not taken part in the bootstrap.
+            // Nothing to record: a learner's `Hello` does not count towards the bootstrap.
         } else if hello.bootstrapped.is_some() {
             self.bootstrap(turn, hello.bootstrapped.clone());
             self.links.bootstrapped_members.insert(from);
@@ -480,8 +483,9 @@ impl Replica {
         if hello.answer {
             self.send_hello(turn, NodeSet::only(from), false);
         }
-        // By now this node has sent its `Hello` to the peer: before the peer's `Hello` arrived, or just now in reply.
-        if is_new && let Some(launch) = &self.options.launch {
+        // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
+        // peer's `Hello` arrived, or just now in reply.
+        if is_newly_bound && let Some(launch) = &self.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }
     }
@@ -495,7 +499,8 @@ impl Replica {
         self.links.peer_mut(from).launch = Some(launch);
     }
 
-    /// Step 1 of the bootstrap: every nonce is known, or a bootstrapped member has sent the list.
+    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless every nonce is
+    /// known, or a bootstrapped member has sent the list (`received`).
     fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
         if self.links.bootstrap.is_some() {
             return;
@@ -518,7 +523,7 @@ impl Replica {
     }
 
     pub(super) fn bootstrap_durable(&mut self, turn: &mut Turn) {
-        self.links.bootstrapped = true;
+        self.links.is_bootstrap_durable = true;
         self.links.bootstrapped_members.insert(self.me);
         self.complete_bootstrap(turn, false);
         self.send_hello(turn, self.links.connected, true);
@@ -526,7 +531,7 @@ impl Replica {
 
     /// Step 2 of the bootstrap.
     fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
-        if self.links.is_bootstrap_complete || !self.links.bootstrapped {
+        if self.links.is_bootstrap_complete || !self.links.is_bootstrap_durable {
             return;
         }
         self.links.bootstrapped_members.insert(self.me);
@@ -551,12 +556,12 @@ impl Replica {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
-        // vote. A node of another cluster cannot stop a node that has bootstrapped. Before the bootstrap, any refusal
-        // means a misconfiguration.
+        // vote. A refusal by a node of another cluster must not stop a node that has bootstrapped. Before the
+        // bootstrap, any refusal means a misconfiguration.
         let must_stop = match why {
             LinkRefusal::Incarnation => true,
-            // If this disk has learned the bootstrap meanwhile, the refusal is void: it answers an earlier `Hello`.
-            LinkRefusal::Disk => !self.links.bootstrapped,
+            // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
+            LinkRefusal::Disk => !self.links.is_bootstrap_durable,
             // The sender may not have heard yet that this disk has replaced the previous voter.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
             _ => self.links.bootstrap.is_none(),

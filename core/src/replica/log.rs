@@ -7,7 +7,7 @@
 //! without a batch.
 //!
 //! Invariants:
-//! - base <= commit index (`commit_index`);
+//! - the base is not above the commit index;
 //! - the commit index is the end of the contiguous prefix whose batches are here and known to be committed, and it
 //!   never decreases;
 //! - a committed batch is never replaced, nor is another batch accepted at its index;
@@ -35,12 +35,13 @@ const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
 /// number of records in the largest segment. A data directory that has lost more records is of no use to its cluster.
 const LOST_RECORDS_MAX: u64 = 1 << 24;
 
-/// A gap between two neighbouring indexes in a journal, too large for any replica to have written.
+/// Two neighbouring indexes in a journal that are further apart than any replica would have left them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGap(pub Index, pub Index);
 
-/// Checks the indexes that recovery has read from a disk. This check comes first, because the log also allocates an
-/// entry for each index in a gap.
+/// Checks the indexes that recovery has read from a disk. The check must run before the log is built, because the log
+/// allocates an entry for every index, even for those in a gap.
+///
 /// `indexes` is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
 /// `loss` says whether records were lost that recovery cannot identify.
 ///
@@ -75,7 +76,7 @@ pub struct LogEntry {
     /// A newer record of this index, of which only the header survived.
     pub unknown: Option<Box<Unknown>>,
     /// Whether the replica is sure that it has lost no newer record of this index. An entry can be certain even in an
-    /// incomplete log.
+    /// incomplete log, that is, after recovery found damage and could not tell which records are gone.
     pub certain: bool,
 }
 
@@ -102,8 +103,9 @@ pub struct Acceptance {
 pub struct Log {
     /// The index of the first entry: one above the base.
     first: Index,
-    /// The digests of the most recently compacted batches, at most a window of them. A candidate that has not committed
-    /// those indexes compares the digests with what it accepted there. See [`choice`](super::choice).
+    /// The digests of the most recently compacted batches, at most `WINDOW_MAX` of them. Promises report these
+    /// digests, and a candidate that has not committed those indexes compares them with the batches that it accepted
+    /// there. See [`choice`](super::choice).
     compacted_digests: VecDeque<Digest>,
     /// The oldest entries, starting at `first`. Their batches are on the disk only. None is above the commit index.
     evicted: VecDeque<EvictedBatch>,
@@ -129,7 +131,8 @@ static EVICTED: LogEntry = LogEntry { accepted: None, committed: true, unknown: 
 pub struct Diverged(pub Index);
 
 impl Log {
-    /// A log that has only `evicted` batches after `base`. `history` has the configurations up to the last of them.
+    /// Creates a log whose only entries above `base` are the `evicted` batches. `history` has the configurations up to
+    /// the last of those batches.
     pub fn above(base: Index, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
         let evicted_bytes = evicted.iter().map(|evicted| evicted.location.bytes()).sum();
         Self {
@@ -195,10 +198,11 @@ impl Log {
         self.len() == 0
     }
 
-    /// Removes entries up to `index`, but no more than `at_most`. They must be committed and in a durable snapshot.
-    pub fn compact(&mut self, index: Index, at_most: u64) {
+    /// Removes entries up to `index`, but no more than `count_max` of them. The entries must be committed and in a
+    /// durable snapshot.
+    pub fn compact(&mut self, index: Index, count_max: u64) {
         assert!(index <= self.commit_index, "only committed entries are compacted");
-        let to = index.min(self.base().plus(at_most));
+        let to = index.min(self.base().plus(count_max));
         while self.first <= to {
             let digest = self.remove_first();
             self.first = self.first.next();
@@ -283,7 +287,7 @@ impl Log {
         }
     }
 
-    /// Whether `index` is close enough to the last entry to be stored.
+    /// Whether `index` may be stored: it must be at most `gap_entries` above the last entry.
     pub fn is_within_gap(&self, index: Index, gap_entries: usize) -> bool {
         index > Index::ZERO && index.0 <= self.last().0.saturating_add(gap_entries as u64)
     }
@@ -309,7 +313,7 @@ impl Log {
     pub fn restore(&mut self, index: Index, entry: LogEntry) {
         self.unknown_count += u64::from(entry.unknown.is_some());
         self.count_bytes(0, entry.bytes());
-        *self.slot(index) = entry;
+        *self.entry_mut(index) = entry;
         self.advance_commit_index();
     }
 
@@ -318,7 +322,7 @@ impl Log {
         if index <= self.last_evicted() {
             return self.accept_evicted(view, index, &batch);
         }
-        let entry = self.slot(index);
+        let entry = self.entry_mut(index);
         let bytes_before = entry.bytes();
         let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
         if lost_commit.is_some_and(|unknown| unknown.digest != batch.digest()) {
@@ -331,7 +335,8 @@ impl Log {
             Some((_, stored_batch)) if entry.committed && stored_batch.digest() != batch.digest() => {
                 return Err(Diverged(index));
             }
-            // An uncertain record is written again, because a commit index record covers nothing before a loss.
+            // A repeated acceptance needs no new record, but only if the entry is `certain`. An uncertain entry is
+            // journalled again, because a commit index record commits only the records written since the last loss.
             Some((accepted, stored_batch))
                 if *accepted == view && stored_batch.digest() == batch.digest() && !repaired && entry.certain =>
             {
@@ -390,7 +395,7 @@ impl Log {
             let differs = self.evicted(index).is_some_and(|evicted| evicted.location.digest() != batch.digest());
             return if differs { Err(Diverged(index)) } else { Ok((false, false)) };
         }
-        let entry = self.slot(index);
+        let entry = self.entry_mut(index);
         let has_batch = entry.accepted.as_ref().is_some_and(|(_, stored)| stored.digest() == batch.digest());
         if entry.committed {
             return if has_batch { Ok((false, false)) } else { Err(Diverged(index)) };
@@ -460,7 +465,8 @@ impl Log {
         usize::try_from(index.0.checked_sub(self.last_evicted().next().0)?).ok()
     }
 
-    fn slot(&mut self, index: Index) -> &mut LogEntry {
+    /// The entry at `index`. Extends `entries` with blank entries if they do not reach that far.
+    fn entry_mut(&mut self, index: Index) -> &mut LogEntry {
         let at = self.position(index).expect("the log begins above its base");
         while at >= self.entries.len() {
             self.entries.push_back(LogEntry::default());
@@ -475,7 +481,7 @@ impl Log {
     }
 
     fn clear_unknown(&mut self, index: Index) {
-        if self.slot(index).unknown.take().is_some() {
+        if self.entry_mut(index).unknown.take().is_some() {
             self.unknown_count -= 1;
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! Ios is Multi-Paxos with numbered views (terms, in Raft), flexible quorums, and a window within which indexes are
 //! decided in any order. Phase 1 elects a leader, phase 2 stores a batch. `docs/protocol.md` describes the whole
-//! protocol, and lists the marks such as (H4) in comments. Each file implements both sides of one exchange of
-//! messages:
+//! protocol, and explains marks such as (H4), by which comments refer to known ways to lose data. Each file implements
+//! both sides of one exchange of messages:
 //!
 //! | file | messages | purpose |
 //! | --- | --- | --- |
@@ -29,9 +29,10 @@
 //! | `learners` | `Standing` | disks without a vote: new disks that wait to become voters, and removed disks |
 //!
 //! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
-//! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (of peers), `adaptive_thrifty` (is it
-//! faster to ask only a quorum?), `batch_delay` (adaptive batching delay), `pending_reads` (reads that wait for an
-//! answer from peers), `turn` (the context of one step, and messages held back until the disk has synced).
+//! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (latency estimates for peers),
+//! `adaptive_thrifty` (whether it is faster to ask only a quorum), `batch_delay` (adaptive batching delay),
+//! `pending_reads` (reads that wait for an answer from peers), `turn` (the context of one step, and messages held back
+//! until the disk has synced).
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
@@ -45,7 +46,7 @@
 //!
 //! This module has no clock, thread, socket or file, and does not know what it replicates: batches are bytes that
 //! [`crate::service`] executes in log order. The replica says which records must be durable before a message leaves
-//! ([`turn`]); the journal reports when they are.
+//! ([`turn`]); the journal reports when those records are durable.
 
 mod adaptive_thrifty;
 pub mod admission;
@@ -146,8 +147,10 @@ pub struct Replica {
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     snapshots: Snapshots,
+    /// Disk reads in progress for peers that have asked for evicted batches.
     evicted_reads: Vec<eviction::PendingRead>,
     checkpoints: Checkpoints,
+    /// The lease that this member has granted to a leader.
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
     followed_leader: Option<NodeId>,
@@ -155,7 +158,7 @@ pub struct Replica {
     last_contact: Time,
     /// When the link to the leader broke, unless this node has heard from the leader since.
     disconnected_at: Option<Time>,
-    /// Until this time, bulk data from the followed leader counts as hearing from it.
+    /// Until this time, bulk data (large messages) from the followed leader counts as contact with that leader.
     bulk_contact_until: Time,
     /// Until this time, silence from other members is expected, because they may be executing a long batch.
     busy_until: Time,
@@ -168,8 +171,8 @@ pub struct Replica {
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
     candidacy_timeouts: u32,
     /// Whether this node has skipped an election since it last heard from a leader. A node that is far behind skips
-    /// one, because another member may lag less.
-    has_deferred: bool,
+    /// one election, because another member may lag less.
+    has_skipped_election: bool,
     progress: LeaderProgress,
     timers: Timers,
     /// When the election timer was last reset.
@@ -190,8 +193,9 @@ enum Role {
 }
 
 impl Replica {
-    /// Builds a replica from the journal's recovered state. `history` reaches up to the last evicted batch. The
-    /// replica votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is bootstrapped.
+    /// Builds a replica from the journal's recovered state. `history` holds the configuration changes up to the last
+    /// evicted batch. The replica votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is
+    /// bootstrapped.
     pub fn new(
         config: &NodeConfig,
         recovered: Recovered,
@@ -247,7 +251,7 @@ impl Replica {
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),
             candidacy_timeouts: 0,
-            has_deferred: false,
+            has_skipped_election: false,
             progress: LeaderProgress::new(now),
             timers,
             election_reset_at: now,
@@ -266,7 +270,8 @@ impl Replica {
 
     // ---- Inputs.
 
-    /// Handles a message from a peer. On an unverified link, every message except `Hello` and `Refused` is ignored.
+    /// Handles a message from a peer. Until the peer has sent a valid `Hello`, all of its messages except `Hello` and
+    /// `Refused` are ignored.
     pub fn receive(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         if !self.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
@@ -368,8 +373,9 @@ impl Replica {
         }
     }
 
-    /// Performs the withheld effects whose records are now durable: sends held messages, and counts or reports this
-    /// node's acceptances. Then ends the epoch, if that has become possible since the last call.
+    /// Performs the withheld effects whose records are now durable: sends held messages, and passes each of this node's
+    /// acceptances to the proposal's coordinator, which may be this node. Then ends the epoch, if that has become
+    /// possible since the last call.
     pub fn release(&mut self, turn: &mut Turn) {
         self.release_durable(turn);
         while self.end_epoch(turn) {
@@ -476,7 +482,8 @@ impl Replica {
         self.links.verified().with(self.me)
     }
 
-    /// The highest level that the program of a peer supports, if the link to that peer is up and verified.
+    /// The highest feature [level] that a peer's program supports, if the peer has sent a valid `Hello`
+    /// on its current link.
     pub fn level_of(&self, peer: NodeId) -> Option<u32> {
         (self.is_peer(peer) && self.links.is_known(peer)).then(|| self.links.level_of(peer))?
     }
@@ -518,7 +525,8 @@ impl Replica {
         self.forwards.audit()
     }
 
-    /// Whether this node has queued, proposed or forwarded this write or session request. If so, an answer will follow.
+    /// Whether this node has queued, proposed or forwarded `request`, which is a write or a session request. If so, an
+    /// answer will follow.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
     }
@@ -564,6 +572,7 @@ impl Replica {
         self.withheld.is_empty()
     }
 
+    /// Whether the bootstrap of the cluster is complete at this replica.
     fn is_running(&self) -> bool {
         self.links.is_bootstrap_complete()
     }
@@ -673,14 +682,14 @@ impl Replica {
     /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self) {
-        (self.candidacy_timeouts, self.has_deferred) = (0, false);
+        (self.candidacy_timeouts, self.has_skipped_election) = (0, false);
         if !self.fetched_batches.is_empty() {
             self.fetched_batches.clear();
         }
     }
 
-    /// Refuses every client and peer that waits for this node, either to answer as the leader or to relay the leader's
-    /// answer.
+    /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
+    /// for which it would relay the leader's answer.
     fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_all(turn, &self.options, leader);

@@ -1,15 +1,15 @@
-//! A candidate fetches the batches that promises have omitted (`BatchesAsk`, `Batches`).
+//! A candidate fetches the batches that the `Promise` messages have omitted (`BatchesAsk`, `Batches`).
 //!
-//! An election transfers digests instead of large batches. [`super::choice`] decides each index from the digests, and
-//! the candidate fetches only the decided batches that it lacks, each from one member. Meanwhile the candidate's
-//! requests stop the other members from starting another election. The fetched batches are kept until there is a
-//! leader, so the next candidacy need not fetch them again.
+//! A promise carries only the digest of a large batch. From the digests, [`super::choice`] decides which batch to
+//! propose at each index. The candidate fetches only those decided batches that it lacks, each from one member.
+//! Meanwhile the candidate's requests stop the other members from starting another election. The fetched batches are
+//! kept until there is a leader, so the next candidacy need not fetch them again.
 //!
 //! # Why it is safe
-//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the promises of
-//! the present candidacy have decided. So it may come from any member, view or time. If the members that hold the batch
-//! fail, the candidate does not lead, and the next candidacy decides from other promises. If the candidate crashes, it
-//! loses only the fetched batches.
+//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that was decided from
+//! the promises of the current candidacy. So the batch may come from any member, view or time. If the members that hold
+//! the batch fail, the candidate does not become the leader, and the next candidacy decides from other promises. If the
+//! candidate crashes, it loses only the fetched batches.
 
 use super::{Replica, Role, commit::next_after, eviction::BatchRequest, turn::Turn, view_change::Candidate};
 use crate::{
@@ -55,18 +55,18 @@ impl Replica {
         }
     }
 
-    /// Asks one peer for missing batches. Among the peers that hold the first missing batch, it picks the next one
-    /// after `last_asked`. The request lists the first `promise_entries` missing batches, except those that the peer
-    /// does not hold.
+    /// Asks one peer for missing batches. Among the peers that hold the first missing batch, the next one after
+    /// `last_asked` is picked. Of the first `promise_entries` missing batches, the request lists those that this peer
+    /// holds.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
         else {
             return;
         };
-        let first = omitted.wanted.iter().take(self.options.limits.promise_entries);
-        let at_peer = first.filter(|(_, (_, holders))| holders.contains(peer));
-        let wanted = at_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
+        let first_wanted = omitted.wanted.iter().take(self.options.limits.promise_entries);
+        let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
+        let wanted = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }

@@ -4,10 +4,11 @@
 //!   arrived --(request sent)--> in flight --(answer gives an index)--> answered --(index applied)--> out
 //! ```
 //!
-//! Only one request to peers is in flight. It serves all reads that arrived before it was sent. Later reads wait for
-//! the next request: they may have to see writes that happened after the peers answered (H14). Each request has a
-//! number that is unique within this incarnation, and a value of type `Q` that the queue's owner chooses. The owner
-//! uses both to match an answer to its request.
+//! In this file, a *request* is this node's question to its peers, never a client's read. At most one request is in
+//! flight. It serves all reads that arrived before it was sent. Later reads wait for the next request, because they may
+//! have to see writes that happened after the peers answered (H14). Each request has a number that is unique within
+//! this incarnation, and a value of type `Q` that the queue's owner chooses. The owner uses both to match an answer to
+//! its request.
 
 use super::reads::Read;
 use crate::{
@@ -125,13 +126,14 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// Removes the reads whose request was sent before `cutoff`; [`Time::NEVER`] removes all.
+    /// Removes the reads whose request was sent before `cutoff`. If `cutoff` is [`Time::NEVER`], removes all reads,
+    /// including those that still wait for a request.
     pub(super) fn take_older_than(&mut self, cutoff: Time) -> Vec<Read> {
         let mut taken = self
             .in_flight
             .take_if(|in_flight| in_flight.since < cutoff)
             .map_or_else(Vec::new, |in_flight| in_flight.reads);
-        // Requests are sent one at a time, so the oldest comes first.
+        // Requests are sent one at a time, so the oldest request is at the front of `answered`.
         while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < cutoff) {
             taken.append(&mut expired.reads);
         }

@@ -4,15 +4,16 @@
 //! index j only when everything up to j - W is committed.
 //!
 //! # Index exclusivity
-//! With this setting no index ever carries two different client batches. The *recovered range* is the indexes that a
-//! new leader proposes again after phase 1. Above that range, an earlier leader may have proposed up to W batches that
-//! the new leader did not see in phase 1. So a new leader first proposes W no-ops there, as ordinary proposals that
-//! obey the window (H9).
+//! With the setting `index_exclusivity`, no index ever carries two different client batches. The *recovered range* is
+//! the indexes that a new leader proposes again after phase 1. Above that range, an earlier leader may have proposed up
+//! to W batches that the new leader did not see in phase 1. So a new leader first proposes W no-ops there, as ordinary
+//! proposals that obey the window (H9).
 //!
-//! W no-ops are enough only if the earlier leader advanced its window solely on commits of its own view, because the
-//! new leader's phase 1 quorum has seen those commits. So a leader steps down if it fetches a committed entry above its
-//! recovered range: a later view may have committed that entry. This rule applies even if the entry equals a no-op that
-//! this leader has proposed there.
+//! The new leader's phase 1 quorum has seen every commit of the earlier leader's view, but not necessarily those of
+//! later views. So W no-ops are enough only if the earlier leader advanced its window solely on commits of its own
+//! view. To ensure this, a leader steps down if it fetches a committed entry above its recovered range, because a later
+//! view may have committed that entry. This rule applies even if the entry equals a no-op that this leader has proposed
+//! there.
 
 use super::{
     Replica, Role,
@@ -41,7 +42,7 @@ enum Next {
     Gap,
     /// A change of the configuration.
     Change,
-    /// The first batch of the queue.
+    /// A batch of client commands from the front of the queue.
     Queued,
     /// An empty batch. It advances log time, fills an index needed to repair an incomplete log, or fills one of the
     /// last indexes of an epoch.
@@ -112,7 +113,7 @@ impl Replica {
             Some(Next::Gap)
         } else if leader.pending_change.is_some() {
             Some(Next::Change)
-        } else if self.batch_at(leader, now).is_some_and(|at| at <= now) {
+        } else if self.batch_ready_at(leader, now).is_some_and(|at| at <= now) {
             Some(Next::Queued)
         } else {
             tick_due().then_some(Next::Tick)
@@ -121,7 +122,7 @@ impl Replica {
 
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
-    fn batch_at(&self, leader: &Leader, now: Time) -> Option<Time> {
+    fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
         self.requests.ready_at(&self.options, now, leader.waits_for_own_sync(self.me))
     }
 
@@ -132,7 +133,7 @@ impl Replica {
         if !leader.is_window_open || !self.window_has_room() {
             return None;
         }
-        Time::earlier(leader.tick_at(next_expiry), self.batch_at(leader, now))
+        Time::earlier(leader.tick_at(next_expiry), self.batch_ready_at(leader, now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
@@ -188,7 +189,8 @@ impl Replica {
             && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
     }
 
-    /// Whether a fetched entry at `index` could move this leader's window beyond the no-ops of a later view.
+    /// Whether a committed entry at `index`, fetched from a peer, could move this leader's window beyond the no-ops
+    /// that the leader of a later view proposes. See the module comment.
     pub(super) fn may_break_exclusivity(&self, leader: &Leader, index: Index) -> bool {
         let is_new = || index > self.log.commit_index() && !self.log.at(index).committed;
         self.configuration.index_exclusivity() && index > leader.recovered_until && is_new()
@@ -227,7 +229,7 @@ impl Replica {
         leader.last_stamp = (log_time, turn.now);
         leader.stamp_base_index = commit_index;
         if !self.log.history().epoch_after(commit_index).disks.is_empty() {
-            // Removed members wait for the first entry of the epoch.
+            // Make sure that the epoch gets a first entry, because removed members wait for that entry.
             leader.fill_until(Some(self.epochs.first));
         }
         let view = leader.view;

@@ -1,27 +1,28 @@
-//! Quorum reads, served by any replica without a leader (`HighWaterAsk`, `HighWater`; Paxos quorum reads, Charapko,
-//! Ailijiang and Demirbas 2019).
+//! Quorum reads, which any replica can serve without involving a leader (Paxos quorum reads: Charapko, Ailijiang and
+//! Demirbas 2019). Clients ask for them with [`ReadMode::Participant`]. The messages are `HighWaterAsk` and
+//! `HighWater`.
 //!
-//! The replica that serves the read asks every member for its highest index, and waits for answers from a phase 1
-//! quorum. Then it waits until everything up to the highest reported index is executed here, and evaluates the read
-//! once, on its own state.
+//! The replica that serves the read asks every member for its highest index (its high-water mark), and waits for
+//! answers from a phase 1 quorum. Then the replica waits until it has executed everything up to the highest reported
+//! index, and evaluates the read once, on its own state.
 //!
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
-//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that quorum, and a member of
-//! both had accepted the batch before being asked. That member never answers with an index below the batch's:
-//! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
+//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that phase 2 quorum, so some
+//! member of both had accepted the batch before being asked. That member never answers with an index below the batch's:
+//! - Acceptances survive crashes. An acceptance still counts if disk damage has left only its header. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
 //! - A request (`HighWaterAsk`) serves only reads that arrived before it was first sent. Answers carry the request's
 //!   number and the asker's incarnation, so no answer to an earlier request is counted (H14). A request may be sent
 //!   several times; any copy may be answered.
-//! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
+//! - An answer counts only if its sender is in the same epoch as the asker ([`super::epochs`]).
 //!
-//! So everything that such a read must see is executed before it is evaluated. Only chosen batches are executed, so
-//! these reads agree with each other and with reads at the leader. An answer is only an upper bound, so a member may
-//! answer before its disk has synced. If an answer includes an acceptance that a crash then loses, the read only waits
-//! longer.
+//! So everything that a quorum read must see is executed before the read is evaluated. Only chosen batches are
+//! executed, so quorum reads agree with each other and with reads at the leader. An answer is only an upper bound, so a
+//! member may answer before its disk has synced. If an answer includes an acceptance that is then lost in a crash, the
+//! read only waits longer.
 //!
-//! # Why it is live
+//! # Why every read makes progress
 //! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later
 //! leader has decided that index. Also, a phase 1 quorum may be unreachable while a phase 2 quorum is reachable. After
 //! an election timeout the read becomes a leader read, which has neither problem. This node then treats it like any
@@ -41,11 +42,11 @@ use crate::{
 };
 
 /// Quorum reads in progress at this replica.
-pub(super) type QuorumReads = PendingReads<Round>;
+pub(super) type QuorumReads = PendingReads<Answers>;
 
-/// The answers received so far for the current request. Unrelated to the round of a view.
+/// The answers received so far for the current request.
 #[derive(Clone, Debug)]
-pub(super) struct Round {
+pub(super) struct Answers {
     /// Members that have answered.
     answered: NodeSet,
     /// The highest index that any of those members reported.
@@ -75,7 +76,8 @@ impl Replica {
         self.quorum_reads.push(read);
     }
 
-    /// Whether reads are waiting for a new request to be sent. No request is sent between two epochs.
+    /// Whether reads are waiting for a new request to be sent. No request is sent while this replica is between two
+    /// epochs.
     pub(super) fn wants_high_water(&self) -> bool {
         self.quorum_reads.wants_request() && self.may_vote()
     }
@@ -83,7 +85,7 @@ impl Replica {
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(super) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
         let answered = if self.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
-        let number = self.quorum_reads.ask(Round { answered, high: self.high_index() }, turn.now);
+        let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
         turn.send(self.others(), PeerMessage::HighWaterAsk { nonce: (self.incarnation, number) });
         self.conclude_quorum_reads(turn);
     }
@@ -116,9 +118,9 @@ impl Replica {
         else {
             return turn.ignore(Ignored::Unasked);
         };
-        let round = &mut in_flight.request;
-        round.answered.insert(from);
-        round.high = round.high.max(reply.high);
+        let answers = &mut in_flight.request;
+        answers.answered.insert(from);
+        answers.high = answers.high.max(reply.high);
         self.highest_round = self.highest_round.max(reply.view.round);
         // A leader must learn about commits of other views only through the `commit` module, because those commits may
         // be at indexes where the leader has proposals of its own.
@@ -130,7 +132,7 @@ impl Replica {
     }
 
     fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
-        let Some(&InFlight { request: Round { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
+        let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
         if self.configuration.quorums().has_phase1_quorum(answered) {
             turn.note(Note::QuorumReadConfirmed { high, commit_index: self.log.commit_index() });
             self.quorum_reads.answer(high);

@@ -3,7 +3,7 @@
 //!
 //! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
 //! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
-//! everything up to there, and evaluates the reads once, on its own state. So a client that can reach only one member
+//! the log up to that index, and evaluates the reads on its own state. So a client that can reach only one member
 //! is served, and the leader sends an index instead of an evaluated answer.
 //!
 //! # Why this is linearizable
@@ -16,16 +16,16 @@
 //!   incarnation is ignored. A request may be sent several times; any copy may be answered, because all of them left
 //!   after the reads had arrived.
 //!
-//! So the follower has executed everything that such a read must see before it evaluates the read. It executes only
-//! chosen batches, no matter which node leads by then. So the index stays valid even if this node promises a higher
-//! view, or if the leader is deposed.
+//! So the follower has executed everything that such a read must see before it evaluates the read. The follower
+//! executes only chosen batches, no matter which node leads by then. So the index stays valid even if the follower
+//! promises a higher view, or if the leader is deposed.
 //!
 //! # Why it is live
-//! A leader that steps down tells every waiting follower, and a node that does not lead says so at once. A request is
-//! repeated until it is answered. After an election timeout, or when this replica learns of another view, the request's
-//! reads are refused with a referral to the leader; a read can always be refused safely. Reads that wait an election
-//! timeout for the log to be applied are refused too: with delegates, the index may belong to a proposal that is never
-//! chosen.
+//! A leader that steps down tells every waiting follower. A node that is asked but does not lead says so at once. A
+//! request is repeated until it is answered. After an election timeout, or when this replica learns of another view,
+//! the request's reads are refused with a referral to the leader; a read can always be refused safely. Reads that have
+//! their index are refused too if that index is not applied within an election timeout: with delegates, the index may
+//! belong to a proposal that is never chosen.
 //!
 //! # What it costs
 //! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
@@ -86,8 +86,8 @@ impl ReadIndexRequests {
         self.reads.raise_counter_to(number);
     }
 
-    /// Discards all confirmations, both for this replica's own reads and for its followers' requests, because the epoch
-    /// is over.
+    /// Discards all read indexes, because the epoch is over. Both this replica's own reads and its followers' requests
+    /// need a new index.
     pub(super) fn end_epoch(&mut self) {
         self.reads.ask_again();
         self.confirm_again();
@@ -113,7 +113,7 @@ impl ReadIndexRequests {
             && self.follower_requests.values().all(|request| request.confirmation.is_none())
     }
 
-    /// A heartbeat round starts. It confirms every request that has arrived by now.
+    /// Assigns a heartbeat round that is starting, and its read index, to every request that has no round yet.
     pub(super) fn begin_round(&mut self, round: u64, index: Index) {
         for request in self.follower_requests.values_mut() {
             request.confirmation.get_or_insert((round, index));
@@ -138,8 +138,8 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) 
 impl Replica {
     // ---- The follower.
 
-    /// Accepts, on a follower, a read that is meant for the leader. Returns the read to the caller if this replica does
-    /// not serve such reads.
+    /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
+    /// serve such reads.
     pub(super) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
@@ -194,8 +194,9 @@ impl Replica {
         }
     }
 
-    /// The cut-off for timeouts: reads whose request was sent before this time have timed out. Between two epochs all
-    /// reads time out, because no request is sent then, and a slow disk may delay the next epoch for a long time.
+    /// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
+    /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
+    /// a long time.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
         if self.may_vote() { now - self.options.election_timeout } else { Time::NEVER }
     }

@@ -1,28 +1,30 @@
-//! Heartbeats, and linearizable reads at the leader (read index). Heartbeats confirm these reads.
+//! Heartbeats, and linearizable reads at the leader (Raft's ReadIndex), which the heartbeats confirm. A *round* is one
+//! numbered heartbeat to all members, together with its acknowledgements.
 //!
 //! A leader picks an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
-//! once. The index is the commit index if the leader counts all acceptances itself. With delegates it is the highest
-//! proposed index, because a delegate may know that a write is chosen, and answer it, before the leader knows.
+//! once. Without delegates, the read's index is the commit index. With delegates, it is the highest proposed index,
+//! because a delegate may learn that a write is chosen, and answer the client, before the leader learns it.
 //!
 //! Why that is linearizable: no higher view had completed phase 1 when the read arrived. The phase 1 quorum of such a
 //! view would share a member with the quorum that acknowledged the round. But that member acknowledged the round after
 //! the read arrived, and had promised nothing higher by then. So every write answered before the read arrived was
-//! proposed in this view or lies in its recovered range, and is not above the read's index.
+//! proposed in this view or recovered from an earlier view in phase 1. In both cases it is not above the read's index.
 //!
-//! Reads may share a round that has not been sent yet, never one in progress (H14). Rounds are numbered within a view,
-//! and a view is led in one incarnation only. So an acknowledgement meant for an earlier incarnation never counts.
+//! Reads may share a round that has not been sent yet, but a read never joins a round in progress (H14). Rounds are
+//! numbered within a view, and a leader never leads the same view again after a restart. So an acknowledgement meant
+//! for an earlier incarnation never counts.
 //!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
 //! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
 //! because their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes
 //! and answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
-//! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
-//! quorum can form without one of the members that still hold everything in memory.
+//! members that acknowledge its rounds. A member that restarts after losing its disk does not vote (H12), so every
+//! phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size. Within that time, the
-//! leader steps down only if the other members' disks are an election timeout ahead of its own disk.
+//! leader steps down only if its own disk lags an election timeout behind the disks of the other members.
 
 use super::{
     Replica, Role,
@@ -52,7 +54,7 @@ pub struct Read {
     pub caller: Caller,
     /// The query, as the service encodes it.
     pub payload: Bytes,
-    /// When it arrived.
+    /// When the read arrived.
     pub at: Time,
 }
 
@@ -67,7 +69,7 @@ impl Read {
 pub(super) struct Reads {
     /// Reads that wait for the next heartbeat round.
     unsent: Vec<Read>,
-    /// When the first of those reads arrived.
+    /// When the first read in `unsent` arrived.
     since: Time,
     /// Reads whose round is in progress.
     sent: VecDeque<ReadRound>,
@@ -161,8 +163,9 @@ impl Replica {
         }
     }
 
-    /// Whether a queue that holds `waiting` reads has no room for `read`. A longer query gets a lower limit, because
-    /// the limit also bounds memory: 160 MiB at most with the default `reads_max`.
+    /// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
+    /// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
+    /// `reads_max`.
     pub(super) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
@@ -182,6 +185,7 @@ impl Replica {
         }
     }
 
+    /// Whether the leader should start a heartbeat round now, to confirm waiting reads.
     pub(super) fn wants_confirm(&self) -> bool {
         // Reads that arrive during a round share the next one.
         let is_window_open = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
@@ -197,7 +201,8 @@ impl Replica {
 
     // ---- Heartbeats.
 
-    /// The commit index that this leader may advertise: zero until its recovered range is committed.
+    /// The commit index that this leader may advertise. It is zero until the entries that the leader has recovered in
+    /// phase 1 are committed and applied.
     pub(super) fn advertised_commit_index(&self) -> Index {
         match &self.role {
             Role::Leader(leader) if leader.is_window_open => self.log.commit_index(),
@@ -380,13 +385,14 @@ impl Replica {
     }
 
     /// Whether this leader's disk has not answered for an election timeout, and every entry of the pending disk write
-    /// was already committed an election timeout ago. Then the other members' disks are faster, whatever the size of
-    /// the write. It is not enough that some of those entries were committed, because members group their
-    /// records into writes differently.
+    /// (the journal's "round", or group commit) was already committed an election timeout ago. Then the other members'
+    /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
+    /// because members group their records into writes differently.
     fn is_disk_lagging(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        // A proposal that was reassigned from its delegate is accepted a second time. That acceptance waits for the
-        // disk although the proposal is already durable.
+        // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
+        // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
+        // already durable.
         let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
             && leader

@@ -4,8 +4,8 @@
 //! before `Accepted` is sent. Each member's acceptance counts once for one (view, index, digest): an acceptance of
 //! another view, index or batch is a vote for something else. The batch is retransmitted to members that have not
 //! answered. A repeated `Accept` is answered again but not stored again. The leader sends before its own disk has
-//! synced. The leader's own acceptance, like every other, counts only once it is durable. If the leader crashes before
-//! that, its view is never led again.
+//! synced. The leader's own acceptance, like every other, counts only once it is durable. Sending early is safe: if the
+//! leader crashes before the sync, nobody proposes in its view again.
 //!
 //! # Large batches
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
@@ -16,12 +16,12 @@
 //!
 //! # Slow followers
 //! The leader skips a follower that is behind the quorum and has a full [send window](crate::send_window). Such a
-//! follower gets only one retransmission per heartbeat interval, and its answer opens the send window again. So the
-//! leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The follower
-//! fetches the batches that were chosen without it.
+//! follower gets only one retransmission per heartbeat interval, and the follower's answer opens the send window again.
+//! So the leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The
+//! follower fetches the batches that were chosen without it.
 //!
-//! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates, and how the leader
-//! picks one.
+//! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
+//! case in which the leader is the coordinator. [`super::delegation`] covers delegates, and how the leader picks one.
 
 use super::{
     Replica, Role,
@@ -54,7 +54,7 @@ const INFLIGHT_BYTES_MAX: u64 = 32 << 20;
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
 pub(super) struct Inflights {
-    /// The send window identifies each batch in flight by its index.
+    /// The follower's send window, in which each batch is identified by its log index.
     pub(super) window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
@@ -97,17 +97,18 @@ impl Accept {
 impl Replica {
     // ---- The leader.
 
-    /// Proposes a batch of the recovered range in this leader's own view.
+    /// Proposes a batch of the recovered range (the indexes whose batches phase 1 has determined) in this leader's own
+    /// view.
     pub(super) fn propose_recovered(&mut self, turn: &mut Turn, index: Index, batch: Batch) {
         let leader = self.role.leader();
         assert!(
             index == leader.window.next() && index <= leader.recovered_until,
-            "the recovered range goes out in order"
+            "the recovered range is proposed in index order"
         );
         self.propose(turn, batch, true, None);
     }
 
-    /// Adds a batch of the recovered range to the window without a vote, because it is already committed.
+    /// Adds an already committed batch of the recovered range to the window. Such a batch needs no vote.
     pub(super) fn keep_recovered(&mut self, now: Time, batch: &Batch) {
         let leader = self.role.leader_mut();
         let index = leader.window.next();
@@ -152,7 +153,8 @@ impl Replica {
     }
 
     /// Returns two subsets of `acceptors`. Members of the first have room for the batch in their send window, and the
-    /// batch now counts as in flight to them. Members of the second are skipped, but are due for a retransmission.
+    /// batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
+    /// retransmission per heartbeat interval.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, .. } = self.options;
@@ -297,8 +299,8 @@ impl Replica {
         self.store(turn, view, index, batch, next);
     }
 
-    /// The commit index sent with a proposal. With implicit commit it is zero, because the receiver derives it from the
-    /// proposal's own index.
+    /// The commit index sent with a proposal. With `implicit_commit` the value is zero, because the receiver derives
+    /// the commit index from the proposal's own index.
     fn proposal_commit_index(&self) -> Index {
         if self.configuration.implicit_commit() { Index::ZERO } else { self.advertised_commit_index() }
     }
@@ -326,7 +328,8 @@ impl Replica {
         match self.log.find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
-                // The answer is queued behind the earlier acceptances, so that the sender sees this disk's progress.
+                // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
+                // tells the sender how far this node's disk has progressed.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
                 self.withheld.push(turn.journal, || Effect::Send { to: from, message });
             }
@@ -344,7 +347,8 @@ impl Replica {
         index: Index,
         commit_index: Index,
     ) -> bool {
-        // A delegate's message never makes a node promise a view that the node itself owns.
+        // A higher view is refused if this node is its leader: a delegate's message must never make a node promise one
+        // of the node's own views.
         let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
         let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
         let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
@@ -359,9 +363,10 @@ impl Replica {
 
     /// Whether the disk is so far behind that the proposal at `index` may not be accepted.
     ///
-    /// A backlog of bytes counts only if the cluster has moved on without this disk. Otherwise the leader may be
-    /// waiting for this vote, and would repeat a dropped proposal only after a timeout, while the disk is idle. The
-    /// backlog stays bounded, because one leader has at most a window of uncommitted proposals.
+    /// A backlog of unwritten bytes is a reason to drop the proposal only if the cluster has moved on without this
+    /// node's votes. If the cluster has not moved on, the leader may be waiting for this vote. The leader would repeat
+    /// a dropped proposal only after a timeout, and the disk would be idle meanwhile. The backlog stays bounded,
+    /// because one leader has at most a window of uncommitted proposals.
     #[inline]
     fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
         let is_left_behind = || {
@@ -405,7 +410,8 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.log.base() {
-            // The index is already committed. Perhaps only this replica can still tell the leader, so offer a snapshot.
+            // The index is already committed. This replica may be the only one from which the leader can still learn
+            // that, so offer the leader a snapshot.
             self.observe_view(turn, from, view);
             self.offer_snapshot(turn, view.node);
             return turn.ignore(Ignored::Duplicate);
@@ -435,9 +441,9 @@ impl Replica {
             Err(diverged) if coordinator == self.me && view.node == self.me => {
                 return self.stop_on_divergence(diverged);
             }
-            // A peer's proposal may contradict the log: a later view has overtaken the peer, and this replica has
-            // fetched that view's committed batch. That is no divergence, because a proposal is not a commit. The same
-            // holds if this replica is the peer's delegate.
+            // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
+            // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
+            // commit. The same holds if this replica is the peer's delegate.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {

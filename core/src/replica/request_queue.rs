@@ -1,5 +1,5 @@
-//! The leader's request queue: the leader cuts batches from its [backlog](super::admission), and routes the results
-//! back.
+//! The leader's request queue: the leader forms ("cuts") batches from its [backlog](super::admission), and routes each
+//! result to the client or forwarding follower that waits for it.
 //!
 //! Requests queue up during one iteration of the driver's loop, and while the window (of indexes) or the send window
 //! (of bytes) is full. They also queue while the last batch is being synced to the leader's own disk: proposing them
@@ -10,12 +10,13 @@
 //! slowest: the quorum, the processor or this disk.
 //!
 //! # One copy in the log
-//! If a write is retried while it is still queued or proposed, it is not queued again. The new attempt replaces the old
-//! one, whose outcome is then unknown. This happens only if both attempts come from the same user, because only the
-//! copy in the log is checked against the session's owner. Otherwise another user could get the owner's reply.
+//! If a write is retried while it is still queued or proposed, it is not queued again. The new attempt takes over the
+//! wait for the result, and the old attempt ends with an unknown outcome. Both attempts must come from the same user,
+//! because execution checks the session's owner only against the user of the attempt that is in the log. Without this
+//! condition, another user could get the owner's reply.
 //!
-//! The retry of a large write that was executed already is proposed without its payload, only to fetch the reply that
-//! the session has kept. That is safe because a session never treats an executed sequence number as new.
+//! If a large write is retried after it was executed, the retry is proposed without its payload. It only fetches the
+//! reply that the session has kept. That is safe because a session never treats an executed sequence number as new.
 //!
 //! Both measures merely save bytes. Even without them, sessions ensure that a write takes effect only once.
 
@@ -57,8 +58,8 @@ pub(super) struct RequestQueue {
     /// This leader's proposals are durable on its disk up to this index.
     durable: Index,
     throttle: Throttle,
-    /// Whether urgent commands filled the last batch while an ordinary command was ready. If so, the ordinary command
-    /// goes first in the next batch, to prevent starvation.
+    /// Whether urgent commands (mainly keep-alives) filled the last batch while an ordinary command was ready. If so,
+    /// the ordinary command goes first in the next batch, to prevent starvation.
     is_ordinary_next: bool,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
@@ -90,8 +91,7 @@ struct ProposedBatch {
 }
 
 impl ProposedBatch {
-    /// For a batch that was slow: a report of how long its commands waited in the queue, for the disk and for
-    /// consensus.
+    /// The trace event for a slow batch. It reports the time spent in the queue, in the disk sync and in consensus.
     #[cold]
     fn slow_note(&self, now: Time, batch: &Batch) -> Note {
         let durable = self.durable.unwrap_or(self.proposed);
@@ -152,7 +152,8 @@ impl RequestQueue {
         self.backlog.audit(self.waiters.iter())
     }
 
-    fn in_flight(&self) -> usize {
+    /// The number of commands that are queued, or proposed but not executed yet.
+    fn commands_in_progress(&self) -> usize {
         self.waiters.len() + self.backlog.len()
     }
 
@@ -160,7 +161,7 @@ impl RequestQueue {
     #[inline]
     pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
         self.backlog.admit(turn, options, 0, request);
-        self.batch_delay.record_arrival(turn.now, self.in_flight());
+        self.batch_delay.record_arrival(turn.now, self.commands_in_progress());
     }
 
     /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
@@ -169,7 +170,8 @@ impl RequestQueue {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
         let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
-        // A client cannot tell two answers on one connection apart, so one answer serves both attempts.
+        // The old attempt is refused, unless both attempts came on the same connection. There the client could not tell
+        // two answers apart, so one answer serves both attempts.
         if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
             refuse(turn, old_waiter, Refusal::Deposed { leader: Some(me) });
         }
@@ -196,11 +198,13 @@ impl RequestQueue {
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
-    /// Returns the batch and its origin. With [`Delegate::Forwarder`], each follower's commands get batches of their
-    /// own, and the origin is the follower that forwarded them. If delegates rotate, the origin is a follower that
-    /// [needs](needs_index_first) the leader's own `Accept`.
+    /// Returns the batch and its *origin*, if any: a forwarding follower that affects how the batch is replicated.
+    /// - With [`Delegate::Forwarder`], each follower's commands get batches of their own, and the origin is the
+    ///   follower that forwarded the commands of this batch.
+    /// - With [`Delegate::Rotate`], the origin is a follower that must get the `Accept` from the leader, not from a
+    ///   delegate: see [`needs_index_first`].
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
-        let is_ordinary_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
+        let is_ordinary_permitted = self.ordinary_permitted_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first_waiter) = (turn.now, inputs.index, waiters.len());
         let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
@@ -268,9 +272,10 @@ impl RequestQueue {
         }
     }
 
-    /// When the throttle permits ordinary commands; `None` until the send window has drained.
+    /// The time from which the throttle permits ordinary commands. A throttled leader fills its send window for one
+    /// target delay. After that, this function returns `None` until the send window has drained.
     #[inline]
-    fn ordinary_at(&self, now: Time) -> Option<Time> {
+    fn ordinary_permitted_at(&self, now: Time) -> Option<Time> {
         match self.throttle {
             Throttle::PausedUntil(until) => Some(until),
             Throttle::BusySince(since) => (now.since(since) < self.backlog.window().target()).then_some(since),
@@ -288,13 +293,13 @@ impl RequestQueue {
     /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         while let Some(proposed) = self.proposed_batches.pop_front_if(|proposed| proposed.index <= index) {
-            self.give_up(turn, proposed.batch.len(), leader);
+            self.refuse_proposed(turn, proposed.batch.len(), leader);
         }
     }
 
-    /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index, and will
-    /// see which batch is committed there.
-    fn give_up(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
+    /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index of its
+    /// command, and will see which batch is committed there.
+    fn refuse_proposed(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
             if waiter.connection().is_some() {
@@ -325,7 +330,7 @@ impl RequestQueue {
         assert!(first.index == index, "batches are applied in the order of their proposal");
         self.batch_delay.record_execution(turn.now, turn.now.since(first.proposed));
         if first.batch.digest() != batch.digest() {
-            self.give_up(turn, first.batch.len(), leader);
+            self.refuse_proposed(turn, first.batch.len(), leader);
             return self.waiters.drain(..0);
         }
         if options.is_slow(turn.now.since(first.first_arrival)) {
@@ -342,12 +347,12 @@ impl RequestQueue {
         let since = self.backlog.since()?;
         let permitted_at = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
-            false => self.ordinary_at(now).filter(|_| self.backlog.may_send_ordinary(now))?,
+            false => self.ordinary_permitted_at(now).filter(|_| self.backlog.may_send_ordinary(now))?,
         };
         if self.backlog.fills_a_batch(options) {
             return Some(permitted_at);
         }
-        let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
+        let delay = options.batch_interval.max(self.batch_delay.delay(self.commands_in_progress()));
         (!waits_for_sync).then(|| permitted_at.max(since + delay))
     }
 }
@@ -366,10 +371,11 @@ pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExec
 
 /// Whether the follower that forwarded a command must learn the command's index before it gets the `Accept`.
 ///
-/// A follower that executes a command before it learns the index cannot answer its client. If the path through a
-/// delegate is faster than the leader's link to that follower, every attempt fails in this way. So for the retry of an
-/// executed write, the leader first reports the index and then sends the `Accept` itself. The leader does the same for
-/// all session management commands, because it cannot recognise their retries.
+/// A follower that executes a command before it learns the index cannot answer its client. The leader reports the
+/// index directly, but the `Accept` may travel through a delegate. If that path is faster than the direct link, every
+/// attempt fails in this way. So for the retry of an executed write, the leader first reports the index and then sends
+/// the `Accept` itself. The leader does the same for all session management commands, because it cannot recognise their
+/// retries.
 fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
     match command {
         Command::Request { session, sequence, .. } => has_executed(*session, *sequence),
@@ -388,10 +394,10 @@ mod tests {
         let (since, target) = (Time(1), queue.backlog.window().target());
         for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
             queue.throttle = Throttle::BusySince(since);
-            assert_eq!(queue.ordinary_at(since + target - Span(1)), Some(since));
-            assert_eq!(queue.ordinary_at(since + target), None);
+            assert_eq!(queue.ordinary_permitted_at(since + target - Span(1)), Some(since));
+            assert_eq!(queue.ordinary_permitted_at(since + target), None);
             queue.acknowledge(since + busy);
-            assert_eq!(queue.ordinary_at(since + busy), Some(since + busy + pause));
+            assert_eq!(queue.ordinary_permitted_at(since + busy), Some(since + busy + pause));
         }
     }
 }

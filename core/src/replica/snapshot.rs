@@ -9,18 +9,22 @@
 //!                                          <── SnapshotChunk
 //!   ... and so on; then the receiver seals the snapshot and installs it
 //! ```
+//! A *seal* is the metadata that identifies a snapshot: its index, length, checksum and state hash. To seal a snapshot
+//! is to store that metadata in the journal's identity record, which makes the snapshot valid. The log's *base* is the
+//! last compacted index. An [*evicted*](super::eviction) batch is still in the log, but only on disk, not in memory.
+//!
 //! # Why it is safe
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
 //! to a separate file, and build a separate state. The snapshot is installed only when every block is durable, the
-//! checksum and the state hash equal those offered, and a durable identity record refers to it. Installing is one step,
-//! and it keeps the log entries above the snapshot. A crash before that step leaves a file that is never read; after a
-//! later crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
+//! checksum and the state hash equal those offered, and the seal is durable. Installing is one step, and it keeps the
+//! log entries above the snapshot. A crash before that step leaves a file that is never read; after a later crash, the
+//! node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
 //! A snapshot does not contain the batches that it covers, so a leader cannot tell whether those batches are the ones
 //! that it proposed. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a
 //! snapshot only after a proposal at a covered index has timed out. For a candidate, installing is one more way to
-//! learn the commit index. A member's promise omits the member's acceptances up to its log's *base*, the last compacted
-//! index. So the candidate must learn every committed index up to that base (H6).
+//! learn the commit index. The candidate must learn every committed index up to the base of each member that promised,
+//! because a promise omits the acceptances up to that base (H6).
 //!
 //! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether the message carries
 //! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
@@ -58,8 +62,8 @@ pub(super) struct Snapshots {
     receiving: Option<Receiving>,
     /// Received blocks that the node has not loaded into the new state yet.
     pending_events: VecDeque<SnapshotEvent>,
-    /// The snapshot was lost, and with it the state up to the base. Nothing can be executed until another one is
-    /// installed.
+    /// Whether this replica's own snapshot was lost, and with it the state up to the base. Nothing can be executed
+    /// until another snapshot is installed.
     has_lost_state: bool,
     /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
@@ -93,9 +97,9 @@ struct Receiving {
     is_requested: bool,
     /// When a block was last requested.
     requested_at: Time,
-    /// When a block last arrived, or the sender's offer was accepted.
-    at: Time,
-    /// How many requests have been retried since `at`.
+    /// When the transfer last made progress: a block arrived, or the sender's offer was accepted.
+    progress_at: Time,
+    /// How many requests have been retried since `progress_at`.
     stalls: u32,
 }
 
@@ -125,7 +129,7 @@ impl Replica {
         self.snapshots.has_lost_state = true;
     }
 
-    /// Whether a snapshot is arriving. If so, the missing entries need not be fetched.
+    /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.
     pub(super) fn is_snapshot_arriving(&self) -> bool {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| receiving.stalls < STALLS_MAX)
     }
@@ -133,8 +137,8 @@ impl Replica {
     /// Retries the request for the next block, or for a snapshot.
     pub(super) fn retry_snapshot(&mut self, turn: &mut Turn) {
         let interval = self.retry_interval();
-        if let Some(Receiving { from, is_requested, requested_at, at, .. }) = self.snapshots.receiving
-            && (turn.now.since(at.max(requested_at)) < interval
+        if let Some(Receiving { from, is_requested, requested_at, progress_at, .. }) = self.snapshots.receiving
+            && (turn.now.since(progress_at.max(requested_at)) < interval
                 || is_requested && self.may_be_in_flight(turn, from, requested_at))
         {
             return;
@@ -183,7 +187,7 @@ impl Replica {
                 if receiving.from != from && receiving.stalls == 0 {
                     return turn.ignore(Ignored::Duplicate);
                 }
-                (receiving.from, receiving.at, receiving.stalls) = (from, turn.now, 0);
+                (receiving.from, receiving.progress_at, receiving.stalls) = (from, turn.now, 0);
                 receiving.is_requested = false;
             }
             Some(receiving) if receiving.from != from && receiving.stalls < STALLS_MAX => {
@@ -194,9 +198,9 @@ impl Replica {
                 turn.journal.draft_snapshot(index, state_hash, seal.block, turn.out);
                 self.begin_snapshot();
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                let at = turn.now;
+                let (requested_at, progress_at) = (turn.now, turn.now);
                 self.snapshots.receiving =
-                    Some(Receiving { seal, from, next: 0, is_requested: false, requested_at: at, at, stalls: 0 });
+                    Some(Receiving { seal, from, next: 0, is_requested: false, requested_at, progress_at, stalls: 0 });
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
@@ -227,13 +231,13 @@ impl Replica {
         if data.len() != seal.bytes_of(number) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        (receiving.at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
+        (receiving.progress_at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
         receiving.next += 1;
         turn.journal.write_block(&data, turn.out);
         self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
     }
 
-    /// Requests the next block once the last one is durable. Aborts a transfer that is no longer needed.
+    /// Requests the next block once the previous block is durable. Aborts a transfer that is no longer needed.
     #[inline]
     pub fn continue_receiving(&mut self, turn: &mut Turn) {
         if let Some(Receiving { seal, .. }) = self.snapshots.receiving {
@@ -253,7 +257,7 @@ impl Replica {
         }
     }
 
-    /// Whether a peer's snapshot is arriving.
+    /// Whether a transfer of a peer's snapshot to this replica has begun and not ended, even if it has stalled.
     pub fn has_snapshot_transfer(&self) -> bool {
         self.snapshots.receiving.is_some()
     }
@@ -310,6 +314,7 @@ impl Replica {
 
     // ---- Sending.
 
+    /// Handles the request of a peer that has lost its state. The peer needs a snapshot of at least index `above`.
     pub(super) fn snapshot_requested(&mut self, turn: &mut Turn, from: NodeId, above: Index) {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
@@ -351,7 +356,7 @@ impl Replica {
         }
     }
 
-    /// The disk has read a block: sends it to the peer that waits for it. After a failed read the peer asks again.
+    /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
         let is_requested = |(_, wanted_seal, wanted_number): &mut (NodeId, SnapshotSeal, u64)| {
             *wanted_seal == seal && *wanted_number == number
@@ -362,9 +367,9 @@ impl Replica {
         }
     }
 
-    /// Records the need for a snapshot whose index is `above` or higher.
-    pub fn request_snapshot(&mut self, above: Index) {
-        self.snapshots.requested_index = self.snapshots.requested_index.max(above);
+    /// Records the need for a snapshot whose index is at least `min_index`.
+    pub fn request_snapshot(&mut self, min_index: Index) {
+        self.snapshots.requested_index = self.snapshots.requested_index.max(min_index);
     }
 
     /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
@@ -408,27 +413,27 @@ impl Replica {
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
         // and frees little space, because most of the log is live data.
-        let next_length = snapshot_bytes.max(state_bytes);
+        let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
         let by_growth = growth_threshold > 0
             && log_growth >= growth_threshold.max(snapshot_bytes)
-            && log_growth >= self.deferred_growth(now, next_length);
+            && log_growth >= self.deferred_growth(now, next_snapshot_bytes);
         let is_peer_copying = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
         let is_client_copying = self.is_recent(self.snapshots.client_served_at, now);
-        let by_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
-        let by_need = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
-        by_length
+        let by_log_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
+        let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
+        by_log_length
             || !is_peer_copying
                 && !is_client_copying
-                && (by_count || by_growth || by_need || snapshot_index < self.log.base())
+                && (by_count || by_growth || by_request || snapshot_index < self.log.base())
     }
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
     ///
-    /// The snapshot is deferred longest while a peer is down or catching up. A snapshot removes the evicted batches,
-    /// and without them the peer would need the whole state. If no peer is behind, each member has a different
-    /// threshold, so that the members do not all write at once.
+    /// The snapshot is deferred longest while a peer is down or catching up. Taking a snapshot deletes the evicted
+    /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
+    /// behind, each member has a different threshold, so that the members do not all write at once.
     fn deferred_growth(&self, now: Time, length: u64) -> u64 {
         let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
             || self.is_recent(self.snapshots.evicted_served_at, now);
@@ -459,7 +464,7 @@ impl Replica {
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
     /// if there is room, so that a peer slightly behind can fetch batches instead of a whole state. Evicted batches are
-    /// not kept, because the snapshot has replaced their segments.
+    /// not kept, because the snapshot has replaced the journal segments that held them.
     pub fn compact_to(&mut self, index: Index) {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
         let previous_snapshot_index = core::mem::replace(&mut self.snapshots.durable_index, index);
@@ -468,7 +473,8 @@ impl Replica {
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 
-    /// Compacts the log up to the durable snapshot, if that covers `index`. Returns whether it does.
+    /// If the durable snapshot covers `index`, schedules the compaction of the log up to that snapshot and returns
+    /// true.
     pub(super) fn compact_if_in_snapshot(&mut self, index: Index) -> bool {
         let Snapshots { durable_index, compact_to, .. } = &mut self.snapshots;
         if index <= *durable_index {

@@ -1,8 +1,8 @@
 //! The replica's timers: a table of deadlines, indexed by [`Timer`].
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same table, so no expired timer is missed. To add a timer, add
-//! a variant to [`Timer`], and set its deadline in the module that uses it. Proposals also depend on conditions other
-//! than time, so [`Replica::proposal_at`] computes their deadline.
+//! a variant to [`Timer`], and set its deadline in the module that uses it. The deadline of the next proposal is not
+//! in the table, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
 use super::{Replica, Role, turn::Turn};
 use crate::time::Time;
@@ -12,7 +12,7 @@ use core::ops::{Index, IndexMut};
 pub(super) enum Timer {
     /// Retries unanswered requests.
     Retry,
-    /// Resends an overdue batch to more peers. The batch went only to a delegate or a quorum, and was not chosen in
+    /// Resends a batch to more peers if it was first sent only to a delegate or to one quorum, and was not chosen in
     /// time.
     Overdue,
     /// Sends the leader's next heartbeat.
@@ -90,7 +90,7 @@ impl Replica {
             self.retry_promises(turn);
             self.retry_late(turn);
             self.requests.backlog.expire(turn);
-            self.retry_forwards(turn);
+            self.time_out_forwards(turn);
             self.retry_snapshot(turn);
             self.retry_fetch(turn);
             self.retry_quorum_reads(turn);

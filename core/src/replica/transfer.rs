@@ -1,4 +1,4 @@
-//! Leadership transfer: a leader hands over to another member (`Transfer`, and with leases `Released`).
+//! Leadership transfer: a leader hands over to another member (message `Transfer`; also `Released` if leases are on).
 //!
 //! A leader hands over when it is shut down, or when a client requests a transfer; in the second case the node
 //! continues as a follower. The leader proposes nothing new and waits until all its proposals are executed. Then it
@@ -6,16 +6,16 @@
 //! from the new one, because the election may need the old leader's promise. So a planned shutdown costs clients a
 //! round trip or two instead of an election.
 //!
-//! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A view is
-//! led only once, so the sender never again leads the view in the message, and a late or repeated `Transfer` deposes no
-//! leader of that view. Such a message deposes a leader of a higher view only if that leader has no followers (H16).
-//! Liveness does not depend on the transfer: if the message is lost, or the remaining proposals take longer than an
-//! election timeout, the followers time out and elect another leader as usual.
+//! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A late or
+//! repeated `Transfer` cannot depose the leader of the view that the message names, because the sender has stopped
+//! leading that view, and no view is led twice. Such a message deposes a leader of a higher view only if that leader
+//! has no followers (H16). Liveness does not depend on the transfer: if the message is lost, or the remaining proposals
+//! take longer than an election timeout, the followers time out and elect another leader as usual.
 //!
-//! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
-//! resumes. That is safe because the leader has given up nothing by then: it sends `Transfer` in the same step in
-//! which it stops leading, never before. Until then it keeps its view, its window, its followers and its lease, and has
-//! only paused. Once it has stopped, it never leads that view again.
+//! If a client requested the transfer and the proposals are not executed within an election timeout, the leader resumes
+//! proposing. That is safe because the leader has not given up anything yet: it sends `Transfer` in the same step in
+//! which it stops leading, never before. Until that step it keeps its view, its window, its followers and its lease,
+//! and has only paused. Once it has stopped, it never leads that view again.
 //!
 //! If the leader has to move to a higher view during a requested transfer, it aborts the transfer and tells the client.
 //!
@@ -38,7 +38,7 @@ use alloc::{
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handover {
-    /// The view that the transfer ends.
+    /// The view that this node leads until it hands over.
     view: View,
     /// When the transfer times out.
     until: Time,
@@ -47,8 +47,8 @@ pub(super) struct Handover {
 }
 
 impl Replica {
-    /// Starts a transfer because this node shuts down. Returns false if this node does not lead, or no healthy member
-    /// can take over.
+    /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
+    /// been elected, or has no healthy member that can take over.
     pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(to) = self.successors(turn.now).next().filter(|_| leader.is_window_open) else { return false };
@@ -57,8 +57,8 @@ impl Replica {
     }
 
     fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
-        // An earlier transfer may still be waiting to hear from its successor, although that member has since handed
-        // the leadership back.
+        // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
+        // even though the successor has since handed the leadership back.
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);
@@ -211,7 +211,7 @@ impl Replica {
     }
 }
 
-/// Answers a command that changes no data.
+/// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
 pub(super) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), result: Result<(), Refusal>) {
     let response = match result {
         Ok(()) => ClientResponse::Done { tag },

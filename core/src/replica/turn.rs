@@ -79,7 +79,7 @@ pub enum Effect {
         /// The replica that runs phase 2: the leader or its delegate.
         coordinator: NodeId,
     },
-    /// Ask peers for promises for the view in which this node is a candidate.
+    /// Ask the peers to promise `view`, in which this node is a candidate.
     Candidacy { view: View },
     /// The bootstrap of the cluster is durable on this disk.
     Bootstrapped,
@@ -114,7 +114,8 @@ impl WithheldEffects {
         self.queue.iter().any(|(_, effect)| matches!(effect, Effect::Accepted { index: at, .. } if *at <= index))
     }
 
-    /// Whether an acceptance waits for the disk although it is of a view before `current`, or at or below `committed`.
+    /// Whether an outdated acceptance still waits for the disk. An acceptance is outdated if its view is lower than
+    /// `current`, or if its index is at or below `committed`.
     pub fn holds_outdated_acceptance(&self, current: View, committed: Index) -> bool {
         self.queue.iter().any(|(_, effect)| match effect {
             Effect::Accepted { view, index, .. } => *view < current || *index <= committed,

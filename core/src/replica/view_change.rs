@@ -20,23 +20,23 @@
 //!
 //! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
 //! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
-//! on a high promise can rejoin (H16). A member that rejects the new view too no longer counts as a follower. So of two
-//! leaders that depose each other, one soon lacks its quorum and steps down.
+//! on a high promise can rejoin (H16). If a member also rejects the new view, the leader stops counting that member as
+//! a follower. So if two leaders keep deposing each other, one of them soon lacks its quorum and steps down.
 //!
 //! # When a link breaks
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
-//! in place until a phase 1 quorum counts it as missing. A follower that hears from it again resumes following it.
+//! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
 //!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
 //! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
 //! leader as missing. So a follower also counts its leader as missing once a batch that it has accepted stays
-//! uncommitted for [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member starts a pre-vote.
-//! Until then, the leader continues to answer reads. If a lease keeps the follower from supporting that pre-vote, the
-//! follower stops renewing that lease.
+//! uncommitted for [`STALL_TIMEOUTS`] election timeouts. Such a leader is called *stalled*. A stall has no effect until
+//! another member starts a pre-vote. Until then, the leader continues to answer reads. If the lease that the follower
+//! has granted to the leader keeps the follower from supporting the pre-vote, the follower stops renewing the lease.
 //!
 //! In an asymmetric partition, a follower receives the leader's messages but its replies are lost. If such a follower
 //! still gets retransmissions of the batch that stays uncommitted, the leader lacks its acceptance. So that follower
@@ -51,9 +51,9 @@
 //!   follower knows no leader, an election timeout must have passed since its last promise, so that a running candidate
 //!   is left alone.
 //! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
-//!   counts it as missing only if that member too got a suggestion while the leader was silent. So even many clients
-//!   cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random
-//!   part of the election timeout, or most of the whole timeout if clients try all members.
+//!   counts the leader as missing only if that member has also acted on a suggestion, under the rule above. So even
+//!   many clients cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion
+//!   saves the random part of the election timeout, or most of the whole timeout if clients try all members.
 //! - Only a follower acts on a suggestion, and then stays a pre-candidate until it hears a leader or its own timer
 //!   fires. So each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
 //! - A suggestion does not touch the election timer and does not overrule a lease. Clients are still referred to the
@@ -111,12 +111,12 @@ pub(super) struct PreCandidate {
 pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// When the batch with the view and index in `next` began to wait for its commit. If there is no such batch, this
-    /// is the time of the last heartbeat.
+    /// When this follower began to wait for the commit of the batch that `next` identifies. If the follower has not
+    /// accepted such a batch, this is the time of the last heartbeat.
     since: Time,
     /// Whether this follower has stopped acknowledging heartbeats. It then no longer renews the leader's lease.
     has_stopped_renewing: bool,
-    /// Whether the stalled leader has retransmitted that batch although this follower had reported its acceptance.
+    /// Whether the stalled leader has retransmitted the batch of `next` after this follower reported its acceptance.
     was_retransmitted: bool,
     /// Until this time the follower ignores its leader. Otherwise the leader's messages would end the pre-vote and
     /// renew the lease.
@@ -139,11 +139,11 @@ impl LeaderProgress {
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) view: View,
-    /// Whether the view is durable here. `Prepare` is sent only then.
+    /// Whether this node's own promise of the view is durable. `Prepare` is sent only then.
     is_durable: bool,
     /// First index that `Prepare` asks about.
     from: Index,
-    /// Everything up to here was known to be chosen before `Prepare` was sent.
+    /// Every index up to this one was known to be chosen before `Prepare` was sent.
     known_chosen: Index,
     answers: BTreeMap<NodeId, Answer>,
     pub(super) omitted: Omitted,
@@ -151,8 +151,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Whether `peer` has not promised yet, and the candidacy began no earlier than `after`. In a new epoch a member
-    /// promises only once it has fetched all entries of the old epoch.
+    /// Whether `peer` has not promised yet, and the candidacy began no earlier than `after`. Such a promise may take
+    /// long, because in a new epoch a member promises only once it has fetched all entries of the old epoch.
     pub(super) fn awaits(&self, peer: NodeId, after: Time) -> bool {
         self.since >= after && !self.answers.contains_key(&peer)
     }
@@ -178,11 +178,12 @@ impl Replica {
             self.timers[Timer::Election] = blocked_until + jitter(turn.rng, self.options.heartbeat);
             return;
         }
-        if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
+        if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_skipped_election, true) {
             // Skip one election: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
-        // A candidate needs a working disk to make its view durable. It also needs its state, to execute batches.
+        // A candidate needs a working disk to make its view durable. It also needs the service state to
+        // execute batches.
         if !self.is_disk_stalled(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
@@ -281,7 +282,8 @@ impl Replica {
             && !self.withheld.holds_acceptance(index)
             && mem::replace(&mut self.progress.was_retransmitted, true)
         {
-            // Retransmissions are about one election timeout apart, so the leader stays ignored until they stop.
+            // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
+            // and the leader stays ignored until the retransmissions stop.
             self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(STALL_TIMEOUTS);
             self.timers[Timer::Election] = turn.now;
         }
@@ -459,7 +461,7 @@ impl Replica {
         }
     }
 
-    /// Stops waiting for the snapshot of a peer that has lost its state.
+    /// Records that `peer` has lost its service state, so that the candidate stops waiting for a snapshot from it.
     pub(super) fn peer_has_lost_state(&mut self, turn: &mut Turn, peer: NodeId) {
         if let Role::Candidate(candidate) = &mut self.role
             && let Some(answer) = candidate.answers.get_mut(&peer)
@@ -523,7 +525,9 @@ impl Replica {
         }
     }
 
-    /// Proposes the recovered range again in the new view. New requests are proposed once all of it is committed.
+    /// Becomes the leader, and proposes the recovered range (the indexes in `plan`) again in the new view. New requests
+    /// are proposed once that whole range is committed. `is_followed` says whether the members that promised contain a
+    /// phase 2 quorum.
     fn start_leading(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>, is_followed: bool) {
         let mut leader = Leader::new(view, self.log.commit_index().next(), plan, turn.now);
         leader.was_elected_by_phase2_quorum = is_followed;
@@ -561,10 +565,12 @@ impl Replica {
         leader.recovery_plan = plan;
     }
 
-    /// Whether the rest of the recovered range waits for the next commit. If the phase 1 quorum that elected a leader
-    /// contains no phase 2 quorum, the leader may step down before the promises of a phase 2 quorum are durable. On
-    /// every disk, the promise to the next leader would then queue behind this leader's proposals. That can repeat
-    /// forever (livelock).
+    /// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_WINDOW`] batches are in
+    /// flight and no phase 2 quorum is known to follow it.
+    ///
+    /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
+    /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
+    /// behind this leader's proposals on every disk. That could repeat forever (livelock).
     fn awaits_followers(&self, now: Time) -> bool {
         let leader = self.role.leader();
         leader.window.next() > self.log.commit_index().plus(UNFOLLOWED_WINDOW)
@@ -602,7 +608,7 @@ impl Replica {
         }
         let chunk = self.promise_chunk(turn, view, first);
         if turn.at_limit(Limit::PromiseEntries, chunk.to < chunk.end) {
-            // The candidate is alive, and asks for more.
+            // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
             self.reset_election_timer(turn);
         }
         let message = PeerMessage::Promise(Box::new(chunk));
@@ -668,7 +674,7 @@ impl Replica {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
         let renewed_recently = self.renewed_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        // With a stalled disk the leader cannot make a new view durable. If it tried, it would only lose its view.
+        // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.is_disk_stalled(turn) || !self.may_vote()
         {
             return turn.ignore(Ignored::Duplicate);

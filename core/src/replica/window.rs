@@ -6,20 +6,20 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
-/// One proposal in flight.
+/// The leader's state for one proposal in flight, at one index of the window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// Identifies the batch. The batch itself is in the log, because the leader has accepted it.
     pub digest: Digest,
     /// Members whose acceptance is durable.
     pub accepted: NodeSet,
-    /// Whether a phase 2 quorum has accepted it.
+    /// Whether a phase 2 quorum has accepted the batch.
     pub chosen: bool,
     /// The replica that runs phase 2 now: the leader itself or a delegate.
     pub coordinator: NodeId,
-    /// Delegates that took too long.
+    /// The delegates that did not finish phase 2 for this proposal in time.
     pub late_delegates: NodeSet,
-    /// The members that the leader asked first; `None` if it asked all.
+    /// The members to which the leader first sent the proposal, if it chose a subset (thrifty mode); otherwise `None`.
     pub targets: Option<NodeSet>,
     /// When the proposal was last sent.
     pub sent: Time,
@@ -28,8 +28,9 @@ pub struct Slot {
     pub copies: ResentCopies,
 }
 
-/// The members that were sent a copy of a large batch after answering `Missing`. Each is stored with the value that
-/// [`Slot::resent`] had when that copy was sent.
+/// The members that were sent another copy of a large batch. A retransmission of such a batch carries only the digest,
+/// and a member that lacks the batch asks for a copy by answering `Missing`. Each member is stored with the value that
+/// [`Slot::resent`] had when its copy was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResentCopies(Vec<(NodeId, u32)>);
 

@@ -1,5 +1,5 @@
-//! Copy-on-write capture of an ordered map: it returns the map as it was at one moment, key by key, while the live map
-//! keeps changing.
+//! Copy-on-write capture of an ordered map. A *capture* iterates over the map as it was at one moment, while the live
+//! map keeps changing.
 //!
 //! Keys are returned in order. If a key changes before it has been returned, its original value is saved here first.
 //! There is no cost while no capture is running. During a capture, each change costs one look-up, and memory is needed
@@ -10,8 +10,8 @@ use core::ops::Bound;
 
 /// A capture in progress.
 ///
-/// - `originals` has only keys after `last_returned`, each with its value at the start of the capture, or `None`
-///   if it was absent.
+/// - `originals` has only keys after `last_returned`. Each has its value at the start of the capture, or `None` if the
+///   key did not exist then.
 /// - The entries still to return are those of the live map after `last_returned`, overridden by `originals`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Capture<K, V> {
@@ -65,7 +65,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
                 self.last_returned = Some(key.clone());
                 return Captured::Taken;
             }
-            _ => self.originals.pop_first().expect("seen above"),
+            _ => self.originals.pop_first().expect("the arms above handle empty `originals`"),
         };
         if let Some(value) = &value {
             take(&key, value);

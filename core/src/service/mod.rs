@@ -4,9 +4,9 @@
 //! each request of a session once, remembers the reply, and keeps log time. A replica applies committed batches to that
 //! machine.
 //!
-//! - [`session`]: sessions, service and log time as one deterministic state.
-//! - [`snapshot`]: encodes the whole state in small steps while it keeps changing, and restores it; [`capture`]
-//!   provides the copy-on-write capture for one ordered map.
+//! - [`session`]: combines the sessions, the service and log time into one deterministic state.
+//! - [`snapshot`]: encodes the whole state in small steps while the state keeps changing. Also restores the state.
+//! - [`capture`]: a copy-on-write view of one ordered map, from which a snapshot is encoded.
 //!
 //! A service has no way to fail. Errors are part of its reply.
 
@@ -154,8 +154,9 @@ macro_rules! count_methods {
 }
 
 count_methods! {
-    /// The number of methods of [`Service`]. A wrapper that omits a method would silently get its default, so the
-    /// wrapper compares this number with its own at compile time.
+    /// The number of methods of [`Service`]. A type that wraps a service and forgets to forward a method would silently
+    /// get the method's default implementation. So such a wrapper compares this number with its own method count at
+    /// compile time.
     pub const SERVICE_METHOD_COUNT;
 
     /// A replicated service. It must be deterministic, must not panic on any request, and reports errors in its
@@ -171,8 +172,9 @@ count_methods! {
         /// when the settings change.
         fn configure(&mut self, _configuration: &Configuration) {}
 
-        /// Sets the cluster's level; called between batches. The level is [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the
-        /// first call. A service must treat a request above that level exactly as an older version would.
+        /// Sets the cluster's level (its feature version). Called between batches. The level is
+        /// [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the first call. A service must treat a request that needs a higher
+        /// level exactly as an older version of the service would.
         fn set_level(&mut self, _level: u32) {}
 
         /// The revision of the current state. It never decreases, and grows with every request that changes what
@@ -193,7 +195,7 @@ count_methods! {
         fn advance(&mut self, _at: &ApplyContext) {}
 
         /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty
-        /// batches until log time gets there.
+        /// batches until log time reaches that value.
         fn next_expiry(&self) -> Option<Time> {
             None
         }
@@ -206,9 +208,9 @@ count_methods! {
         {
         }
 
-        /// An upper bound on the time to execute a batch with this log time and these requests, or zero if that time is
-        /// short. A member sends nothing while it executes a batch, so its peers do not count silence of this length as
-        /// a failure.
+        /// An upper bound on how long it takes to execute a batch with this log time and these requests, or zero if the
+        /// execution is quick. A member sends nothing while it executes a batch, so its peers do not count silence of
+        /// this length as a failure.
         fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
             Span::ZERO
         }
@@ -254,7 +256,7 @@ count_methods! {
             UserLimits::default()
         }
 
-        /// The returned status must change whenever any caller may have lost a right.
+        /// The status of authentication. The status must change whenever any caller may have lost a right.
         fn auth_status(&self) -> AuthStatus {
             AuthStatus::default()
         }
@@ -281,8 +283,8 @@ count_methods! {
             Err(RequestError::Invalid("this service has nothing to watch".to_string()))
         }
 
-        /// Whether a watch stays open on a partitioned member, because the watch's client cannot switch to another
-        /// member.
+        /// Whether a watch tolerates stale events. Such a watch stays open on a member that is partitioned from the
+        /// leader, which helps a client that cannot switch to another member.
         fn is_stale_watch(&self, _watch: &[u8]) -> bool {
             false
         }
@@ -292,7 +294,8 @@ count_methods! {
             0
         }
 
-        /// Additional bytes of history, approximately. After a large decrease, the node takes a snapshot.
+        /// Bytes of memory that the history needs, approximately, in addition to [`Service::size`]. After a large
+        /// decrease, the node takes a snapshot.
         fn history_size(&self) -> u64 {
             0
         }
@@ -323,14 +326,15 @@ count_methods! {
 
         /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision and its
         /// key. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once its work budget is
-        /// spent. Returns the revision to resume at: above [`Service::revision`] if no change is left.
+        /// spent. Returns the revision to resume at. That revision is above [`Service::revision`] if no change is left.
         fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
             from.max(self.revision().next())
         }
 
-        /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest_in_memory`].
-        /// It adds whole revisions, and stops once it has added `room` bytes or has spent its work budget. Returns the
-        /// position to resume at: above [`Service::revision`] if no event is left.
+        /// Appends the events of a watch, starting at `from`. The revision of `from` is at least
+        /// [`Service::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `room` bytes or
+        /// has spent its work budget. Returns the position to resume at. That position is above [`Service::revision`]
+        /// if no event is left.
         ///
         /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
         /// other events.
@@ -341,8 +345,8 @@ count_methods! {
         /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
         fn fingerprint(&self) -> u64;
 
-        /// Computes the fingerprint, the sizes and every index from scratch, and compares them with the stored values.
-        /// The simulator calls this method between batches. A server never calls it.
+        /// Computes the fingerprint, the sizes and every lookup index from scratch, and compares them with the stored
+        /// values. The simulator calls this method between batches. A server never calls it.
         fn audit(&self) -> AuditResult {
             Ok(())
         }
@@ -370,7 +374,7 @@ count_methods! {
         /// Returns false if the part is invalid: it comes from a disk or a peer and may contain anything.
         fn restore(&mut self, part: &[u8]) -> bool;
 
-        /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in it.
+        /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in that state.
         fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
             self.revision().0
         }

@@ -5,8 +5,9 @@ use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
 use crate::ids::Index;
 use core::ops::Range;
 
-/// How far a restore advances the log index. If the clock is wrong, the revision advances by at least this much too.
-/// With 10,000 writes a second, the old cluster would have to run for five days after the backup to close this gap.
+/// How far a restore advances the log index. If the clock is implausible or behind the backup, the revision advances by
+/// at least this much too. At 10,000 writes a second, the old cluster would have to run for five days after the backup
+/// to reach the numbers of the restored cluster.
 pub const RESTORE_GAP: u64 = 1 << 32;
 
 /// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
@@ -19,9 +20,11 @@ pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
     Some(unix_ns / 1000).filter(|micros| PLAUSIBLE_MICROS.contains(micros) && *micros > highest)
 }
 
-/// The number at which the revisions and ids of a restored cluster start. It is always above `highest`, so a wrong
-/// clock never prevents a restore. If the clock is wrong, its reading is still added as an offset, so that two restores
-/// are unlikely to use the same numbers.
+/// The number at which the revisions and ids of a restored cluster start. It is always above `highest`.
+///
+/// Normally it is the clock's reading. A wrong clock does not prevent a restore: the number is then
+/// `highest + RESTORE_GAP` plus an offset. The offset still comes from the clock, so that two restores are unlikely to
+/// use the same numbers.
 pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
     clock_number(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
 }
@@ -42,7 +45,8 @@ pub enum Origin {
     /// Restored from a backup whose highest revision or id is `highest`. The *start entry*, the batch that starts the
     /// restored cluster, has not been executed yet.
     Waiting { highest: u64 },
-    /// Restored from a backup. Since the start entry at `index`, revisions and ids continue from `first`.
+    /// Restored from a backup, and the start entry was executed at `index`. New revisions and ids count up from
+    /// `first`.
     Started { index: Index, first: u64 },
 }
 
@@ -60,7 +64,7 @@ impl Origin {
         }
     }
 
-    /// The encoding in a snapshot. Snapshots omit it for [`Origin::Empty`].
+    /// The two numbers that encode the origin in a snapshot. Snapshots omit them for [`Origin::Empty`].
     pub(crate) fn words(self) -> [u64; 2] {
         match self {
             Origin::Empty => [0, 0],

@@ -14,7 +14,8 @@
 //!
 //! A received stream may come from a damaged disk or a faulty peer. A part is processed only once it is complete, and
 //! the state is used only if its hash is the expected one. Every part contributes to that hash, except for the
-//! configurations of later epochs. Those are covered by the snapshot's checksum.
+//! configurations that follow the cluster's first configuration. Those configurations are covered by the snapshot's
+//! checksum.
 
 use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
@@ -28,7 +29,8 @@ use crate::{
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
+/// The highest counter value accepted from a snapshot. No cluster reaches this value, and a counter that starts at it
+/// cannot overflow in practice.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest parts hold a key with its value, or a session's cached reply.
 pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
@@ -44,10 +46,10 @@ struct Head {
 }
 
 impl Head {
-    /// Encodes the head. Once a configuration change has been committed, the head is followed by the
-    /// [`ConfigurationDetails`] of each configuration.
+    /// Encodes the head. Once a configuration change has been committed, the [`ConfigurationDetails`] of each
+    /// configuration are appended, within the same part.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
-        let (index, log_time, stamp_filter) = (machine.applied(), machine.log_time(), machine.counting());
+        let (index, log_time, stamp_filter) = (machine.applied(), machine.log_time(), machine.stamp_filter());
         let split = |(first, Change { epoch, level, draft, disks, addresses })| {
             ((first, draft), (epoch, level, disks, addresses))
         };

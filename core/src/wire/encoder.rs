@@ -24,7 +24,7 @@ pub struct Encoder {
 /// The bytes of one frame.
 #[derive(Clone, Copy, Debug)]
 pub enum Encoded<'e> {
-    /// One slice of the encoder's buffer. Copying a short frame from there is cheaper than sharing it.
+    /// One slice of the encoder's buffer. Copying a short frame is cheaper than making a reference-counted chunk of it.
     Contiguous(&'e [u8]),
     /// Several chunks, to be written one after the other.
     Chunks(&'e [Bytes]),
@@ -37,7 +37,7 @@ const FRAME_RESERVE_BYTES: usize = 512;
 /// Most headers fit into this many bytes. They are first encoded on the stack, which is faster than appending byte by
 /// byte.
 const SHORT_HEADER_MAX: usize = 64;
-/// Payloads up to this size are copied in after the header, which is cheaper than one more entry in a vectored write.
+/// Payloads up to this size are copied into the scratch buffer. That is cheaper than another entry in a vectored write.
 const COPIED_PAYLOAD_MAX: usize = 256;
 
 impl Default for Encoder {
@@ -95,7 +95,8 @@ impl Encoder {
         let header_len = self.scratch.len() - HEAD_LEN;
         Head::check_lengths::<M>(header_len, payload_len, M::FRAME_MAX)?;
 
-        // Small payloads are copied in first, so that a contiguous frame can be hashed in a single call.
+        // Small payloads at the front are copied before the checksum is computed, so that a contiguous frame can be
+        // hashed in a single call.
         let mut payloads = payloads.iter().peekable();
         while let Some(payload) = payloads.next_if(|payload| payload.len() <= COPIED_PAYLOAD_MAX) {
             self.scratch.extend_from_slice(payload);

@@ -1,4 +1,7 @@
 //! Frame decoding: from received bytes to a message.
+//!
+//! A frame has three parts: the fixed-size *head* with lengths and checksums, the *header* with the encoded message,
+//! and the *payload area* with the message's raw payloads. Header and payload area together are the *body*.
 
 use super::{HEAD_LEN, MAGIC, VERSION, payload::Framed};
 use alloc::vec::Vec;
@@ -35,7 +38,7 @@ impl fmt::Display for Kind {
 pub enum FrameError {
     /// The first byte is not [`MAGIC`].
     Magic(u8),
-    /// The frame has another version of the layout.
+    /// The frame has an unsupported format version.
     Version(u8),
     /// The checksum of the head does not match.
     HeadChecksum,
@@ -50,8 +53,8 @@ pub enum FrameError {
         /// In bytes, including the head.
         actual: u64,
     },
-    /// The header is over its limit. That limit is lower than the frame's, because a decoded header may take many times
-    /// its encoded size.
+    /// The header is over its size limit. That limit is lower than the frame's, because a decoded header may take many
+    /// times its encoded size in memory.
     HeaderTooLarge {
         /// The largest permitted size in bytes.
         limit: u64,
@@ -73,7 +76,8 @@ pub enum FrameError {
     PayloadTrailing { bytes: usize },
     /// A payload that must be a batch does not decode as one.
     Batch,
-    /// A piece of bulk data comes before `Hello`, or the piece's head has an unknown flag or a length over the limit.
+    /// A [piece](super::Piece) of a frame with bulk data comes before `Hello`, or the piece's head has an unknown flag
+    /// or a length over the limit.
     Piece,
     /// The input ends within the frame.
     Truncated,
@@ -84,7 +88,7 @@ pub enum FrameError {
 impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FrameError::Magic(byte) => write!(f, "the first byte is {byte:02x}, a frame begins with {MAGIC:02x}"),
+            FrameError::Magic(byte) => write!(f, "the first byte is {byte:02x}, but a frame begins with {MAGIC:02x}"),
             FrameError::Version(version) => write!(f, "unsupported frame version {version}; expected {VERSION}"),
             FrameError::HeadChecksum => f.write_str("the head of a frame is damaged: its checksum does not match"),
             FrameError::UnknownKind(kind, 0) => write!(f, "unknown frame kind {kind}"),
@@ -176,7 +180,7 @@ impl Head {
         Ok(head)
     }
 
-    /// Checks header and payload area, given as one or several slices.
+    /// Verifies the checksum of the body, which is given as one or several slices.
     fn check_body(&self, pieces: &[&[u8]]) -> Result<(), FrameError> {
         if checksum(pieces) != self.body_checksum {
             return Err(FrameError::BodyChecksum);
@@ -375,8 +379,9 @@ fn reserve_payload(buffer: &mut Vec<u8>, more: usize, total: usize) {
     }
 }
 
-/// An arena for small payloads, shared by many links. A small request needs no allocation, and consecutive payloads lie
-/// close together. A large payload gets its own allocation, so that a batch in the log keeps no other memory alive.
+/// An arena for small payloads, shared by many links. With it, a small request needs no allocation of its own, and
+/// consecutive payloads lie close together. A large payload gets its own allocation, so that a batch that stays in the
+/// log does not keep a shared chunk alive.
 #[derive(Debug, Default)]
 pub struct SmallPayloads {
     chunk: BytesMut,
@@ -400,7 +405,7 @@ impl SmallPayloads {
         self.chunk.split().freeze()
     }
 
-    /// Like [`SmallPayloads::store`], for a payload in its own buffer, which is left empty.
+    /// Like [`SmallPayloads::store`], but takes the payload out of a buffer, and leaves that buffer empty.
     fn store_buffer(&mut self, payload: &mut Vec<u8>) -> Bytes {
         if payload.len() > Self::SMALL_MAX {
             return Bytes::from(core::mem::take(payload));

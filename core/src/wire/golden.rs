@@ -35,8 +35,8 @@ fn debug_from_variant(message: &impl Debug) -> String {
     body.trim_start_matches("Admin(").into()
 }
 
-/// The peer messages that the other golden tests leave out. The last entry of each `Promise` and `Entries` is removed,
-/// because `check` skips large frames.
+/// The peer messages that the other golden tests leave out. `Promise`, `Entries` and `Batches` messages are made
+/// smaller here, because `check` would otherwise skip them as large frames.
 fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages

@@ -32,7 +32,8 @@ const PIECE_HEAD_LEN: usize = 6;
 /// The answer to a piece that asks for an ack. It goes to the socket at once.
 pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
-/// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes without asking.
+/// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes since its last
+/// ack request.
 const PIECE_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
@@ -62,7 +63,7 @@ pub struct Piece<T> {
     pub frame: Option<T>,
     /// The bytes of the frame in this piece.
     pub range: Range<usize>,
-    /// Whether it completes the frame.
+    /// Whether this piece completes the frame.
     pub is_last: bool,
     pub wants_ack: bool,
     /// Whether more bulk data waits at the sender. Control messages may overtake that data. The receiver reports a
@@ -99,7 +100,7 @@ impl<T: Clone> Outbox<T> {
         self.queued_bytes
     }
 
-    /// Queues a frame of `length` bytes. Returns false, and drops it, if the outbox would exceed [`OUTBOX_MAX`].
+    /// Queues a frame of `length` bytes. If the outbox would exceed [`OUTBOX_MAX`], drops the frame and returns false.
     #[must_use]
     pub fn push(&mut self, frame: T, length: usize) -> bool {
         let fits = self.queued_bytes + length <= OUTBOX_MAX;
@@ -139,13 +140,13 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// Records that the peer has a backlog of bulk data. The peer's acks then wait behind the bulk data that it has in
-    /// flight.
+    /// Records that the peer has a backlog of bulk data. The peer's acks then wait behind the bulk data that the peer
+    /// has in flight, so they take longer to arrive.
     pub fn on_peer_backlog(&mut self, now: Time) {
         self.window.share(now);
     }
 
-    /// Handles an ack. Returns whether bulk data is still queued or in flight, which the driver reports as
+    /// Handles an ack. Returns whether bulk data is still queued or in flight. If so, the driver reports
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
     pub fn on_ack(&mut self, now: Time) -> bool {
         if let Some(oldest_flight) = self.window.oldest() {
@@ -277,7 +278,8 @@ mod tests {
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
             assert!(stream.len() < 40_000, "{} bytes before the first ack", stream.len());
             while !stream.is_empty() {
-                // Enough time passes for the send window's base delay to expire several times.
+                // These steps are long enough that the send window's base delay (its minimum round-trip time) expires
+                // several times during the test.
                 now = now + Span::millis(300);
                 for mut bytes in stream.chunks(chunk_len) {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {

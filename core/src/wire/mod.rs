@@ -1,7 +1,7 @@
 //! The wire format: it frames and encodes messages, without any I/O.
 //!
-//! A frame carries one message. It consists of a *head* of fixed size, a *header* with the message's fields, and a
-//! payload area. All integers of the head are little-endian:
+//! A frame carries one message and has three parts: a fixed-size prefix with lengths and checksums (the *head*), the
+//! message's fields (the *header*), and a payload area. All integers of the head are little-endian:
 //!
 //! ```text
 //! byte  0      0xb5, so that other protocols, such as HTTP, are refused at the first byte
@@ -16,16 +16,20 @@
 //!              payload area: the payloads in the order of the message's fields
 //! ```
 //!
-//! The head is used only after its checksum is verified, and nothing is allocated unless its lengths are within the
-//! reader's limits. Even then memory grows only with bytes that have arrived, so announcing a large frame costs the
-//! receiver nothing. Payloads are never encoded and never copied again: received payloads are slices of one buffer, and
-//! sent payloads are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
+//! The head is used only after its checksum is verified, and nothing is allocated unless the lengths in the head are
+//! within the reader's limits. Even then, the reader allocates memory only for bytes that have arrived, so a sender
+//! cannot waste the receiver's memory by merely announcing a large frame.
+//!
+//! Payloads are not serialized and need no extra copy: received payloads are slices of one buffer, and sent payloads
+//! are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
 //!
 //! Every error closes the link. A frame that cannot be decoded is not skipped: versions are negotiated by `Hello`, so
 //! only a broken sender produces such a frame. New variants are only added at the end of a message enum.
 //!
-//! Deliberately left out: compression, encryption (a driver may run the link over TLS), and resynchronisation after
-//! damage (the link is reopened instead). Between members, frames with bulk data travel in pieces: see [`Outbox`].
+//! Between members, frames with bulk data travel in pieces: see [`Outbox`].
+//!
+//! The format deliberately has no compression, no encryption (a driver may run the link over TLS), and no
+//! resynchronisation after damage (the link is reopened instead).
 
 mod encoder;
 mod frame;
@@ -47,5 +51,5 @@ pub use payload::Framed;
 pub const MAGIC: u8 = 0xb5;
 /// Version of the frame layout and of the messages in it.
 pub const VERSION: u8 = 6;
-/// Bytes of the head, which has a fixed size.
+/// The size in bytes of the head, the fixed-size prefix of every frame.
 pub const HEAD_LEN: usize = 20;

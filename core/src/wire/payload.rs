@@ -1,5 +1,5 @@
-//! Separates payloads from the headers of messages. The types in [`crate::message`] are generic: in memory they hold
-//! the payload (a batch or bytes), and in a frame's header only the payload's length.
+//! Separates payloads from the headers of messages. The types in [`crate::message`] are generic over their payload.
+//! In memory they hold the payload itself (a batch or bytes). In a frame's header they hold only its length.
 
 use super::frame::{FrameError, Kind};
 use crate::{
@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// A message that can be sent in a frame.
 pub trait Framed: Sized {
     const KIND: Kind;
-    /// The default limit for one frame in bytes, including the fixed-size head at its start.
+    /// The default limit for one frame in bytes, including the fixed-size head that precedes the header.
     const FRAME_MAX: usize;
     /// The limit for a header in bytes. A header has its own limit because it takes more memory once it is decoded.
     const HEADER_MAX: usize;

@@ -54,11 +54,12 @@ fn promise() -> Promise {
     }
 }
 
+/// The metadata that identifies a complete snapshot.
 fn seal() -> SnapshotSeal {
     SnapshotSeal { index: Index(1000), state_hash: 1 << 60, block: 256 << 10, length: 1 << 20, checksum: u64::MAX }
 }
 
-/// At least one message of each variant, in the order of the enum. Payloads are small, empty and large.
+/// At least one message of each variant, in the order of the enum. The samples include empty, small and large payloads.
 pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let (nonce, incarnation) = (DiskNonce(7 << 100), Incarnation(4));
     let hello = Hello {
@@ -107,6 +108,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     [first_messages, remaining_peer_messages(request_id)].concat()
 }
 
+/// The second part of the list that [`peer_messages`] returns.
 fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
     let options = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };

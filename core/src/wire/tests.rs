@@ -1,4 +1,6 @@
 //! Tests of the wire format: every variant encoded and decoded, every small corruption, and hostile lengths.
+//!
+//! A frame consists of a *head* of fixed size, a *header* with the fields of the message, and a payload area.
 
 use super::{samples::*, *};
 use crate::{
@@ -75,7 +77,8 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
 }
 
 /// Checks that the samples include every variant: the number after the highest sampled variant must not decode. The
-/// forged header consists of `prefix`, that number, and zeros, which are a valid encoding of any field.
+/// forged header consists of `prefix`, that number, and zeros. `prefix` holds the bytes that precede the variant number
+/// in a header, and zeros are a valid encoding of any field.
 fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
@@ -152,7 +155,8 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
         }
         let longer = [header, &[0]].concat();
         let error = decode_frame::<M>(&forge::<M>(&longer, payload)).unwrap_err();
-        // A report may be followed by an extension, so the extra byte is decoded as an invalid extension.
+        // Optional fields may follow a report (see `extended_report`), so the decoder takes the extra byte for an
+        // invalid encoding of those fields.
         let is_report = alloc::format!("{message:?}").starts_with("Report {");
         assert_eq!(
             error,
@@ -255,6 +259,7 @@ fn oversized_frame_is_rejected_by_reader_and_encoder() {
 #[test]
 fn invalid_node_id_and_batch_are_rejected() {
     // A node id has only 64 values, and sets of nodes rely on that.
+    // The header of a `PreVote` holds its variant number, and the round and the node id of its view.
     let pre_vote = [2, 1, 63];
     assert!(decode_frame::<PeerMessage>(&forge::<PeerMessage>(&pre_vote, &[])).is_ok());
     let error = decode_frame::<PeerMessage>(&forge::<PeerMessage>(&[2, 1, 64], &[])).unwrap_err();

@@ -12,9 +12,10 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The name of both a user and a role. The user must exist while authentication is on. The role may do everything.
+/// The name of both a user and a role. The user must exist while authentication is on. The role grants every right.
 pub const ROOT: &str = "root";
-/// Built-in roles. The `ios:` prefix keeps scripts written for etcd from granting one by accident.
+/// The built-in roles. Their `ios:` prefix ensures that a script written for etcd does not grant such a role by
+/// accident.
 pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
     (ROOT, Right::Root),
     ("ios:monitor", Right::Monitor),
@@ -24,8 +25,8 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
 /// A token expires this long after it was issued or renewed, in log time. [`AuthRequest::SetTokenTtl`] overrides this
 /// default.
 pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
-/// The allowed lifetimes of a token. With a shorter one, a token could expire before a member can renew it, because log
-/// time advances in steps while the cluster is idle.
+/// The allowed lifetimes of a token. With a shorter lifetime, a token could expire before a member can renew it,
+/// because log time advances in steps while the cluster is idle.
 pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
 /// The reason that a member gives for refusing an auth request while other members may run an older version.
 pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
@@ -73,8 +74,8 @@ pub struct Quota {
     pub used: u64,
 }
 
-/// An operation on users, roles, tokens or quotas. A `password` is a hash; a user without one needs a
-/// certificate.
+/// An operation on users, roles, tokens or quotas. A `password` field holds the hash of the password. A user without a
+/// password must authenticate with a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AuthRequest<'a> {
     Enable,
@@ -111,7 +112,7 @@ pub enum AuthRequest<'a> {
     DeleteRole {
         name: &'a str,
     },
-    /// Adds a [`Permission`], or replaces the one with the same keys.
+    /// Adds a [`Permission`], or replaces the role's permission with the same `key` and `end`.
     GrantPermission {
         role: &'a str,
         key: &'a [u8],
@@ -129,7 +130,7 @@ pub enum AuthRequest<'a> {
     Roles,
     /// Only checks that the caller has this right.
     Check(Right),
-    /// Returns a user's password hash. Like the token requests, it may be sent only by a member.
+    /// Returns a user's password hash. Only a member may send this request, or any of the three token requests below.
     PasswordOf {
         name: &'a str,
     },
@@ -200,7 +201,7 @@ pub enum AuthReply {
         hash: Option<String>,
         version: u64,
     },
-    /// Members that have applied this index know the token.
+    /// The token was stored at this log index. Members that have applied that index know the token.
     Issued(Index),
     /// The token is valid until the log time `end`, provided that the password still has this `version`. After a
     /// renewal, the token is valid for `ttl`.
@@ -221,6 +222,7 @@ pub enum AuthReply {
 pub enum AuthError {
     NotEnabled,
     NoRootUser,
+    /// The user `root` lacks the role `root`.
     NoRootRole,
     /// The user `root` cannot be deleted or lose the role `root` while authentication is enabled.
     RootIsNeeded,
@@ -235,9 +237,12 @@ pub enum AuthError {
     InvalidRange,
     /// The token does not exist, or the password has changed.
     InvalidToken,
+    /// The request would exceed a limit on a number or a size, such as the number of users.
     TooLarge,
     QuotaNotFound,
+    /// The prefix of a new quota begins with the prefix of an existing quota, or the other way round.
     NestedQuota,
+    /// Limits cannot be set for `root`, because `root` must always be able to lift the limits of others.
     RootHasNoLimits,
     InvalidTokenTtl,
 }

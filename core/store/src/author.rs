@@ -14,14 +14,15 @@ pub struct Stamp<'a> {
 }
 
 impl Stamp<'_> {
-    /// The stamp of a change from before [`iosdb_core::INSIGHT_LEVEL`].
+    /// The stamp of a change that was made before the cluster reached [`iosdb_core::INSIGHT_LEVEL`], the level that
+    /// introduces stamps.
     pub const UNKNOWN: Self = Stamp { time: UnixTime::UNKNOWN, author: Author::Unknown };
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author<'a> {
     Unknown,
-    /// The cluster itself has deleted the key, because its lease expired.
+    /// The cluster itself has deleted the key, because the key's lease expired.
     LeaseExpiry,
     Client {
         /// Verified by a password, a token or a certificate.
@@ -49,7 +50,7 @@ impl<'a> Author<'a> {
         }
     }
 
-    /// Passes the parts for [`Author::from_parts`] to `take`.
+    /// Calls `take` with the bytes of the address, the user and the program, as [`Author::from_parts`] expects them.
     pub(crate) fn with_parts<T>(self, take: impl FnOnce([&[u8]; 3]) -> T) -> T {
         let [user, program] = [self.user(), self.program()].map(|text| text.unwrap_or_default().as_bytes());
         match self.address() {
@@ -117,7 +118,8 @@ impl<'a> Codec<'a> for Stamp<'a> {
     }
 }
 
-/// The parts of a name such as `ios[4711] ada@web1`. If a name has any other form, `program` is the whole name.
+/// The parts of the name that a client gives itself, such as `ios[4711] ada@web1`. If a name has any other form,
+/// `program` is the whole name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProgramName<'a> {
     pub program: &'a str,

@@ -7,13 +7,13 @@ use crate::{store, stream::Point};
 use alloc::vec::Vec;
 use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 
-/// Filters the stream of a [snapshot](iosdb_core::service::Snapshotter) down to the parts that belong in a backup.
-/// Buffers at most one incomplete part.
+/// Filters the bytes of a [snapshot](iosdb_core::service::Snapshotter), which is a sequence of length-prefixed *parts*,
+/// and keeps only the parts that belong in a backup. Buffers at most one incomplete part.
 #[derive(Default, Debug)]
 pub struct BackupFilter {
     /// Received bytes that do not form a whole part yet.
-    stream: Vec<u8>,
-    /// Whether the snapshot's first part, its head, has been consumed.
+    pending: Vec<u8>,
+    /// Whether the head (the first part of the snapshot) has been consumed.
     has_head: bool,
     /// Whether the replicated service is the key-value store. `None` until the service's first part has arrived.
     is_store: Option<bool>,
@@ -23,9 +23,9 @@ pub struct BackupFilter {
 impl BackupFilter {
     /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
-        self.stream.extend_from_slice(bytes);
+        self.pending.extend_from_slice(bytes);
         let (mut kept, mut consumed) = (Vec::new(), 0);
-        while let Some((length, rest)) = self.stream[consumed..].split_first_chunk() {
+        while let Some((length, rest)) = self.pending[consumed..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if !(1..=SNAPSHOT_PART_MAX).contains(&length) {
                 return Err(SnapshotError);
@@ -41,11 +41,11 @@ impl BackupFilter {
                     SnapshotPart::Other => true,
                 };
             if is_kept {
-                kept.extend_from_slice(&self.stream[consumed..consumed + 4 + length]);
+                kept.extend_from_slice(&self.pending[consumed..consumed + 4 + length]);
             }
             consumed += 4 + length;
         }
-        self.stream.drain(..consumed);
+        self.pending.drain(..consumed);
         Ok(kept)
     }
 
@@ -55,8 +55,8 @@ impl BackupFilter {
         self.point
     }
 
-    /// Returns the end of the backup's stream: a part of length 0.
+    /// Returns the last bytes of the backup: a part of length 0, which marks the end.
     pub fn finish(self) -> Result<[u8; 4], SnapshotError> {
-        if self.has_head && self.stream.is_empty() { Ok([0; 4]) } else { Err(SnapshotError) }
+        if self.has_head && self.pending.is_empty() { Ok([0; 4]) } else { Err(SnapshotError) }
     }
 }

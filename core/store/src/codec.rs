@@ -72,7 +72,8 @@ impl<'a> Cursor<'a> {
 /// Appends the length of `bytes`, and then `bytes`.
 pub fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     let length = u32::try_from(bytes.len()).expect("keys, values and requests are bounded far below 4 GiB");
-    // A few short fields usually follow. Reserve room for them too, or `out` would grow again and copy `bytes` twice.
+    // A few short fields usually follow. Reserve room for them too. Otherwise `out` would be reallocated for those
+    // fields, which would copy `bytes` a second time.
     out.reserve(size_of::<u32>() + bytes.len() + 4 * size_of::<u64>());
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(bytes);

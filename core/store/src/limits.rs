@@ -1,4 +1,4 @@
-//! Bounds on the work of one request, batch or read of events.
+//! Bounds on the work that the store does for one request, for one batch, or for one read of a watch's events.
 
 /// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
@@ -27,8 +27,9 @@ pub struct WorkLimits {
     /// Changes that are scanned in one read of a watch's events. The last revision is scanned in full, even beyond the
     /// limit. A page of the history scans ten times as many changes.
     pub scanned_changes: usize,
-    /// Distinct authors of all keys, leases and retained changes. Near this limit, a new author is recorded with only
-    /// its user or address. The default is close to the highest possible value, because an author's id has 14 bits.
+    /// Distinct authors of all keys, leases and retained changes. An author identifies the client that made a change.
+    /// Near this limit, a new author is recorded with only its user or address. An author's id has 14 bits, so the
+    /// limit cannot be much higher than the default.
     pub authors: usize,
 }
 

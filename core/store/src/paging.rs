@@ -9,10 +9,11 @@ use bytes::Bytes;
 use iosdb_core::Revision;
 
 /// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is the revision of
-/// the reply: the rest is read at that revision, unless the range names its own. Later changes and compactions do not
-/// affect the result.
+/// the reply: the rest is read at that revision, unless the request specifies a revision. Later changes do not affect
+/// the result. Later compactions do not either, as long as the compacted history is still in memory.
 ///
-/// Returns `None` if the range is complete, if it has reached its own limit, or if the request has other operations.
+/// Returns `None` if the range is complete, has reached the request's `limit`, or is not in ascending key order, or if
+/// the request has other operations.
 pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
     let mut operations = List::new(request).into_iter();
     let (Some(Some(Operation::Range(range))), None) = (operations.next(), operations.next()) else { return None };
@@ -31,7 +32,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
 }
 
 /// Whether a range in `operations` was cut short by the reply's size limit, before the range reached its own `limit`.
-/// This happens only in read-only requests.
+/// Only read-only requests are truncated in this way.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|operation_and_outcome| match operation_and_outcome {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),

@@ -12,17 +12,18 @@
 //!          06  succeeded u8  outcome*                          transaction; the outcomes of the branch
 //!          07  lease u64  ttl u64                              lease granted
 //!          08  ttl u64 *                                       leases refreshed; 0 for those that do not exist
-//!          09  lease u64  ttl u64  left u64  key*              a lease
+//!          09  lease u64  ttl u64  left u64  key*              a lease, with its remaining time and its keys
 //!          0a  more u8  lease u64 *                            ids of leases
 //!          0b                                                  done, without a result
 //!          0c  byte*                                           the reply to a request about users
-//!          0d  page                                            changes of the history
+//!          0d  page                                            past changes of keys, from the history
 //!          18  page                                            steps of an undo
 //!          19  page                                            leases, or the keys of locks
-//!          20  page                                            sizes
+//!          20  page                                            sizes of stored data
 //!          1c  page                                            a page of the stream of changes
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
+//! An `entry` is a [`Pair`], and an `outcome` is an [`OperationReply`].
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
 mod changes;
@@ -110,7 +111,7 @@ pub enum OperationReply<'a> {
     },
     /// Delete: the keys that were deleted.
     Deleted(Found<'a>),
-    /// Increment: the new value. `RevisionAt`: the revision.
+    /// For an increment, the new value. For `RevisionAt`, the store's revision at the requested time.
     Number(i64),
     /// Sequential put: the key that was created.
     CreatedKey(&'a [u8]),
@@ -141,7 +142,8 @@ pub enum OperationReply<'a> {
     Sizes(crate::SizePage<'a>),
     LeasePage(LeasePage<'a>),
     UndoPlan(PlanPage<'a>),
-    /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
+    /// The operation was executed and has no result. Examples are revoking a lease, compacting the history, and raising
+    /// the revision.
     Done,
     Stream(Page<'a>),
     Auth(AuthReply),
@@ -215,7 +217,7 @@ pub enum ExecutionError {
     TooLarge,
     /// The request would exceed the quota of this prefix. The number is the quota in bytes.
     OverQuota(Box<[u8]>, u64),
-    /// The user's lease limit is reached.
+    /// The user already has the maximum number of leases. Contains that maximum.
     TooManyLeases(u64),
     /// The history does not reach back to the requested time. Contains the oldest time that can be read, or
     /// [`UnixTime::UNKNOWN`].
@@ -252,7 +254,7 @@ impl fmt::Display for ExecutionError {
                 "the cluster has recorded no time yet; give a revision, and see `ios cluster upgrade --help`",
             ),
             ExecutionError::TimeTooOld(oldest) => {
-                write!(f, "the history does not reach back to that time; the oldest one that can be read is {oldest}")
+                write!(f, "the history does not reach back to that time; the oldest time that can be read is {oldest}")
             }
             ExecutionError::TooLarge => f.write_str(
                 "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
@@ -329,7 +331,7 @@ impl fmt::Display for DecodeReplyError {
 
 impl core::error::Error for DecodeReplyError {}
 
-/// The reason why a reply is unusable for a task that sends several requests in turn.
+/// The reason why a client-side task that sends a series of requests, such as an undo, cannot use a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplyError {
     Refused(ExecutionError),
@@ -468,7 +470,8 @@ fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
 }
 
-/// Maximum total bytes of the continuation keys in one reply. Enough for two keys of the maximum size.
+/// Maximum total bytes of the continuation keys ([`Found::next`]) in one reply. Enough for two keys of the maximum
+/// size.
 const NEXT_KEY_BYTES_MAX: usize = 20 << 20;
 
 /// Writes the reply to one request.
@@ -485,9 +488,9 @@ pub(super) struct Writer<'a> {
     /// Bytes that remain of [`NEXT_KEY_BYTES_MAX`].
     next_key_bytes_left: usize,
     /// Whether the next item is exempt from the size limit.
-    has_room_for_any_item: bool,
-    /// Whether the next count may use the key index. Such a count is not charged to `visits_left`, so each request gets
-    /// only one.
+    next_item_may_exceed_limit: bool,
+    /// Whether the next operation that counts keys may use the key index instead of visiting each key. Such a count is
+    /// not charged to `visits_left`, so it is allowed only once per request.
     may_count_by_index: bool,
 }
 
@@ -502,7 +505,7 @@ impl<'a> Writer<'a> {
             visits_left: limits.request_keys,
             deletion_bytes_left: limits.deletion_bytes,
             next_key_bytes_left: NEXT_KEY_BYTES_MAX,
-            has_room_for_any_item: false,
+            next_item_may_exceed_limit: false,
             may_count_by_index: false,
         }
     }
@@ -510,7 +513,7 @@ impl<'a> Writer<'a> {
     /// The writer for a request that only reads. The first item of the reply may exceed the size limit, so that even
     /// the largest stored entry can be read.
     pub fn for_read(self) -> Self {
-        Self { has_room_for_any_item: true, may_count_by_index: true, ..self }
+        Self { next_item_may_exceed_limit: true, may_count_by_index: true, ..self }
     }
 
     /// Uses up the permission to count by the key index. Returns true only for the first count of a read-only request.
@@ -527,7 +530,8 @@ impl<'a> Writer<'a> {
 
     /// Charges bytes against the size limit of the reply.
     pub fn reserve_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
-        let bytes = if core::mem::take(&mut self.has_room_for_any_item) { bytes.min(self.bytes_left) } else { bytes };
+        let is_exempt = core::mem::take(&mut self.next_item_may_exceed_limit);
+        let bytes = if is_exempt { bytes.min(self.bytes_left) } else { bytes };
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
@@ -538,7 +542,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Charges the event bytes of deletions against the request's limit.
+    /// Charges the size of the watch events that a deletion causes against the request's limit.
     pub fn charge_deletion(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
         self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
@@ -641,7 +645,7 @@ impl<'a> Writer<'a> {
             let start = writer.out.len();
             leases.by_ref().take(count_max).for_each(|lease| lease.encode(writer.out));
             writer.bytes_left -= writer.out.len() - start;
-            writer.has_room_for_any_item &= writer.out.len() == start;
+            writer.next_item_may_exceed_limit &= writer.out.len() == start;
         });
         self.out[more_offset] = u8::from(leases.next().is_some());
     }

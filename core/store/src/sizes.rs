@@ -1,4 +1,5 @@
-//! The query behind `ios du`, and behind the key tree and the search of the console. It returns no values.
+//! The query that counts keys and their sizes, without returning their values. `ios du` uses it, and so does the web
+//! console for its key tree and its search.
 //!
 //! ```text
 //! query  prefix  cursor  limit u32  (00 depth u8 | 01 depth u8 | 02 | 03 text)
@@ -11,9 +12,9 @@
 use crate::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::vec::Vec;
 
-/// The number of keys in [`SizePage::largest`].
+/// The maximum number of keys in [`SizePage::largest`].
 pub const LARGEST_KEYS_MAX: usize = 10;
-/// The longest text of [`Measure::Matches`].
+/// The maximum length of the search text in [`Measure::Matches`].
 pub const SEARCH_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,11 +30,11 @@ pub struct SizeQuery<'a> {
 /// What a query counts, and in which rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Measure<'a> {
-    /// One row for each prefix down to `depth` levels below the prefix of the query. Each key is counted in the row of
-    /// its longest such prefix.
+    /// One row for each prefix down to `depth` levels below the prefix of the query. Slashes separate the levels, as in
+    /// a file path. Each key is counted in the row of its longest such prefix.
     Keys { depth: u8 },
-    /// Like `Keys`, but counts the changes in the history. The size of a change is that of its key and of the value
-    /// that it replaced.
+    /// Like `Keys`, but counts the changes in the history. The size of a change is the length of its key plus the
+    /// length of the value that the change replaced.
     History { depth: u8 },
     /// Like a directory listing: one row for each prefix one level below the prefix of the query, and one row for each
     /// key that is under none of those prefixes.

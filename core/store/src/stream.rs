@@ -1,13 +1,19 @@
-//! The stream of changes: its requests, and its encoding in replies and segments.
+//! The stream of changes, which a backup program reads from the store. This file has that program's requests, and the
+//! encoding of the stream in replies and in segments (the archive's files of changes).
 //!
 //! ```text
 //! segment  page*  checksum u64                      the checksum also covers the name of the segment
-//! page     first position u64  end  more u8  list of records
+//! page     first_position u64  end  more u8  records
 //! end      position u64  time u64  revision u64
-//! record   revision  time  number of the author  [author]  change
-//! change   00 key value lease | 01 key | 02 lease ttl owner next id | 03 lease | 04 request about users | 05
+//! record   revision  time  author_number  [author]  change
+//! change   00 key value lease                        put
+//!          01 key                                    delete
+//!          02 lease ttl owner next_lease_id          grant a lease
+//!          03 lease                                  end a lease
+//!          04 auth_request                           change users or roles
+//!          05                                        raise the revision
 //! ```
-//! Numbers and lengths in a record are varints. Revision and time are differences to the previous record of the page.
+//! Numbers and lengths in a record are varints. Revision and time are deltas from the previous record of the page.
 //! Authors are numbered within a page. The first record that uses a number also contains the author itself.
 
 use crate::{
@@ -22,14 +28,15 @@ use iosdb_core::{LeaseId, Revision, Span, UnixTime};
 /// A request of a program that takes backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackupRequest {
-    /// Makes the store keep its stream from now on. The reply is an empty [`Page`] at the end of the stream.
+    /// Makes the store record its changes in the stream from now on. The reply is an empty [`Page`] at the end of the
+    /// stream.
     Follow,
     /// Reads the [`Page`] that begins at the [`Point`] with this position and time. Fails with
     /// [`TimeTooOld`](crate::ExecutionError::TimeTooOld) if the store had not reached `position` by `time`. In that
     /// case, the caller got its point from changes that the cluster has since lost.
     Read { position: u64, time: UnixTime },
-    /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn once that
-    /// backup is older than `warn_after`. A `warn_after` of zero disables the warning.
+    /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn when this
+    /// backup becomes older than `warn_after`. A `warn_after` of zero disables the warning.
     Report { time: UnixTime, warn_after: Span },
 }
 
@@ -73,7 +80,7 @@ impl Codec<'_> for Point {
     }
 }
 
-/// Consecutive changes. The archive's follower stores them without decoding them.
+/// Consecutive changes. The client that writes the archive stores them without decoding them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Page<'a> {
     /// The position of the first change.
@@ -207,7 +214,8 @@ pub(crate) struct RecordWriter {
 
 impl RecordWriter {
     /// Begins a record, and returns the number of its author. `author` is `None` if the author has no number in this
-    /// page yet. In that case the caller appends the author. Then the caller appends the change.
+    /// page yet. In that case the caller must append the author next. In either case, the caller then appends the
+    /// change.
     #[inline]
     pub fn begin(&mut self, revision: Revision, time: UnixTime, author: Option<u64>) -> u64 {
         let number = author.unwrap_or(self.authors);

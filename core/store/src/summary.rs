@@ -13,6 +13,7 @@ pub struct Summary<'a> {
 impl<'a> Summary<'a> {
     /// `None` if the request is malformed. The running time does not grow with the length of the request.
     pub fn of_request(request: &'a [u8]) -> Option<Self> {
+        // `AllowRewrites` and `AllowLarge` only set a flag for later operations. Up to two such flags are skipped.
         let is_flag = |it: &_| matches!(it, Operation::AllowRewrites | Operation::AllowLarge);
         let operation = List::new(request).into_iter().flatten().take(3).find(|it| !is_flag(it))?;
         Some(Self { operation: operation.name(), keys: first_keys(operation, DEPTH_MAX) })
@@ -43,7 +44,7 @@ mod tests {
     use crate::{Transaction, encode_list};
 
     #[test]
-    fn a_transaction_is_named_by_its_first_key_unless_it_is_nested_too_deep() {
+    fn summary_of_a_transaction_has_its_first_key_unless_that_key_is_nested_too_deeply() {
         let swap = Transaction::compare_and_set(b"k", None, b"v");
         let expected = |keys| Some(Summary { operation: "transaction", keys });
         let flagged = encode_list(&[Operation::AllowLarge, swap.operation()]);

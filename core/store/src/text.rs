@@ -1,4 +1,4 @@
-//! The store's text commands, the same in the interactive client, in pipes and over HTTP.
+//! The store's text commands. They are the same in the interactive client, in pipes and over HTTP.
 //!
 //! ```text
 //! update greeting hello; get greeting
@@ -30,9 +30,11 @@
 //! backslash has no special meaning. In a word that does not start with a quote, quotes are ordinary characters, so
 //! `{"name":"Ada"}` needs no quotes around it.
 //!
-//! A typing error must not be stored as a key or a value. So some words are accepted only in quotes: the empty word;
-//! words that end with a semicolon; words with invisible characters, such as a tab or a carriage return; and `else` and
-//! `end` within a transaction.
+//! So that a typing error is not stored as a key or a value, these words are accepted only in quotes:
+//! - the empty word;
+//! - words that end with a semicolon;
+//! - words with invisible characters, such as a tab or a carriage return;
+//! - `else` and `end` within a transaction.
 //!
 //! Options, such as `--prefix`, are the same as in the corresponding `ios` commands. A quoted word is never
 //! an option.

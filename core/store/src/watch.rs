@@ -5,9 +5,9 @@
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         `entry*` holds the previous entry, if any
 //! ```
-//! A watch is a position in the history, not a queue: a member asks the store for the events starting at a revision,
-//! and also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs
-//! no buffer.
+//! A watch is a position in the history, not a queue. A member asks the store for the events from some revision on,
+//! and the store returns them with the revision at which to continue. So a watch survives a snapshot restore, and a
+//! slow watcher needs no buffer.
 
 use crate::{
     Keys,

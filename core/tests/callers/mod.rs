@@ -1,5 +1,5 @@
-//! The service on every member learns who sent a request, even if the request is forwarded, or replayed after a
-//! restart.
+//! Tests that the service on every member learns who sent a request, even if the request is forwarded, or is replayed
+//! after a restart.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -87,7 +87,7 @@ fn every_member_applies_a_write_with_its_caller() {
     cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
     // The writes of one user leave the fair queue together, so Ada's three writes come first.
     let expected = [0, 1, 4, 2, 3].map(|index| callers[index].to_string());
-    for when in ["first", "replayed from the journal"] {
+    for when in ["first execution", "replayed from the journal"] {
         cluster.run_for(Span::secs(3));
         (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{when}"));
         (0..3).for_each(|id| cluster.stop(NodeId(id)));
@@ -118,6 +118,7 @@ fn client_cannot_claim_user_or_address() {
         let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();
         let mut request: ClientRequest = decode_frame(&frame.into()).unwrap();
         request.set_caller(&mut connection_caller);
+        // Only the claimed program name is accepted, and the connection keeps that name for its later requests.
         assert_eq!(request.caller.to_string(), "192.0.2.1:9 (ios)");
     }
 }

@@ -1,4 +1,4 @@
-//! Copies the state of a node as `ios backup` does, and formats disks with it as `ios restore` does.
+//! Copies the state of a node as `ios backup` does, and initializes disks from that copy as `ios restore` does.
 
 use super::cluster::Cluster;
 use iosdb_core::{

@@ -1,4 +1,4 @@
-//! The cluster of a script, and the transcript of what its nodes do.
+//! The cluster that a golden test script drives, and the transcript of what its nodes do.
 
 use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
@@ -50,7 +50,8 @@ impl DerefMut for Cluster {
 pub struct Transcript {
     pub ledger: Ledger,
     shows_hellos: bool,
-    /// Whether sent messages are left out of the transcript. Set during commands that deliver them at once.
+    /// Whether sent messages are left out of the transcript. Set while a script command runs that delivers messages at
+    /// once.
     pub hide_sends: bool,
     pub session: Option<SessionId>,
     pub sequence: u64,
@@ -60,8 +61,8 @@ pub struct Transcript {
     violation: Option<String>,
 }
 
-/// The default options of a script's members: small segments, no adaptive thrifty mode, and no reports of slow
-/// requests.
+/// The default options of a script's members: segments are small, every batch is sent to all members, and slow
+/// requests are not reported.
 fn default_options() -> Options {
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
@@ -164,7 +165,8 @@ impl Cluster {
         self.members.get_mut(usize::from(id.0)).ok_or(format!("there is no member {id}"))
     }
 
-    /// Formats an empty directory. If `bootstrapped` is given, the member will join the running cluster it describes.
+    /// Formats an empty directory. If `bootstrapped` is given, it describes a running cluster that the member will
+    /// join.
     pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
             Some(bootstrapped) => journal::format_to_join(id, nonce, &self.configuration, bootstrapped)
@@ -198,7 +200,7 @@ impl Cluster {
         self.ram.step(id, Input::Client { connection: self.client, request });
     }
 
-    /// Feeds an event of the client's connection.
+    /// Gives a node an input about the client's connection.
     pub fn connection_event(&mut self, id: NodeId, input: impl FnOnce(ConnectionId) -> Input) {
         self.ram.step(id, input(self.client));
     }

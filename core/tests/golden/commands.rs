@@ -1,5 +1,5 @@
-//! The commands of the script language. Where a row has several commands, separated by `|`, their effects are listed in
-//! the same order.
+//! The commands of the script language. Where a row lists alternatives, separated by `|`, their effects are listed in
+//! the same order. The node in a client's command is the node that receives the request.
 //!
 //! ```text
 //! cluster nodes=3 quorum=majority window=4 ...   opens, connects and bootstraps a cluster without output;
@@ -14,20 +14,22 @@
 //! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
-//! pretend n0 get put k v                         sends the rest of the line as a read, even if it writes
+//! pretend n0 get put k v                         sends `put k v` as a read, although it writes; the read mode is
+//!                                                `get` (through the leader), `participant` or `stale`
 //! again n0 [acked=N]                             repeats the last write, and acknowledges replies up to N
 //! fill n0 2000                                   one write that creates that many keys
 //! burst n0 130                                   sends that many writes
 //! suggest n1                                     the client suggests an election
 //! transfer n0 [n1]                               the client requests a leadership transfer
 //! change n0 window=2 quorum=all-in lease=off     the client requests a configuration change
-//! change n0 disk=n1                              a change: the new disk connected as n1 takes over n1's vote
+//! change n0 disk=n1                              a change that gives n1's vote to the new disk that is connected as n1
 //! change n0 add=n3 remove=n1 [force]             a change that adds and removes members
 //! change n0 again                                repeats the last change
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
-//! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
-//! drop, duplicate, hold n0>n1 ...                drops that message | appends a copy to the queue | holds it back
+//! deliver n0>n1 Kind [words]                     delivers the oldest such message; `*` stands for any node, and a
+//!                                                final `all` selects every matching message
+//! drop | duplicate | hold n0>n1 ...              drops such a message | appends a copy to the queue | holds it back
 //! transferring n0>n1                             n1's driver reports a bulk transfer on its link to n0
 //! release                                        returns the held messages to the network
 //! settle                                         delivers messages until none is left, without showing sends
@@ -35,23 +37,24 @@
 //! time +600ms [n0 ...]                           time passes (for these nodes); nothing is delivered
 //! wake n0                                        time passes until n0's next deadline, and only n0 is woken
 //! cut n0>n1 | cut n0 | heal                      drops messages from n0 to n1 | to and from n0 | removes all cuts
-//! part n0>n1 | join n0>n1                        the link between the two breaks, and both notice | is restored
-//! disk n1 manual|auto                            its operations complete on `sync` or `fail` | at once
-//! sync n1 [count] | fail n1 [full]               its oldest operations succeed | fail
+//! part n0>n1 | join n0>n1                        breaks | restores the link between the two nodes, and both notice
+//! disk n1 manual|auto                            disk operations wait for `sync` or `fail` | complete at once
+//! sync n1 [count] | fail n1 [full]               pending disk operations succeed (default: all) | the oldest one fails
 //! block n1 | unblock n1                          the driver reports that the disk is blocked | accepts writes again
 //! complete n1 op7                                the disk reports that an operation has completed
 //! crash n1 [power [torn]]                        the process dies; with `power`, the machine loses power
 //! restart n1 | start n1 | shutdown n1
-//! rot n1 INDEX body|header|slot|header+slot      flips a bit in the newest durable record of that index
-//! rot n1 identity 4                              flips a bit in that many identity slots
-//! rot n1 snapshot                                flips a bit in its newest snapshot
+//! rot n1 INDEX body|header|slot|header+slot      flips a bit in the newest durable record of that index; `slot` is the
+//!                                                second copy of the record's header
+//! rot n1 identity 4                              flips a bit in that many slots of the identity file
+//! rot n1 snapshot                                flips a bit in n1's newest snapshot
 //! wipe n1                                        the directory is emptied and formatted again
-//! replace n1                                     like `wipe`, to join the running cluster; n1 may be a new id
+//! replace n1                                     like `wipe`, but n1 will join the running cluster; n1 may be a new id
 //! copy n1 | put-back n1                          copies the directory | replaces it by the copy
 //! backup n0                                      the client copies the state of n0
 //! restore n1                                     the directory is emptied and formatted with the copied state
 //! time-of-day n1 1800000000                      sets n1's clock to this Unix time, in seconds
-//! seal n1                                        seals the disk of n1, which must be down
+//! seal n1                                        seals n1's disk, so that it accepts nothing more; n1 must be down
 //! recover n1 n2 [lost=n0]                        rebuilds the state from these disks, for `restore`
 //! forge n2>n1 Kind ...                           delivers to n1 a message that n2 never sent
 //! status n1
@@ -228,7 +231,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
     }
 }
 
-/// Replaces a member's directory by its copy, or by a newly formatted one.
+/// Replaces a member's directory by its saved copy (`put-back`), or by a newly formatted one (`wipe`, `replace`).
 fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
         return Err(format!("{id} is up"));
@@ -309,6 +312,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
     // Scripts test the leader's checks, so the client's checks are skipped.
     let mut roster = cluster.node(id)?.roster();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
+        // This is the nonce that `replace_directory` gives to a new disk.
         let nonce = DiskNonce(u128::from(learner.0) + 101);
         let disk = RosterDisk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
         roster.learners.insert(learner, disk);
@@ -451,6 +455,7 @@ fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> R
     Ok(())
 }
 
+/// Runs `deliver`, `drop`, `duplicate` or `hold` on the messages in transit that match `words`.
 fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
     let (from, to) = parse_direction(words.first().ok_or("the link is missing")?)?;
     let all = words.last() == Some(&"all");
@@ -564,7 +569,7 @@ fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
             None => shown.contains(word),
         };
         if !is_satisfied {
-            return Err(format!("expected `{word}` of: {line}"));
+            return Err(format!("the status line does not satisfy `{word}`: {line}"));
         }
     }
     Ok(())

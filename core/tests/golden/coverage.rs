@@ -1,4 +1,4 @@
-//! Finds the trace events and `Ignored` reasons that no script covers.
+//! Finds what no golden script covers: trace events, and reasons for which a node ignores an input ([`Ignored`]).
 
 use iosdb_core::{Ignored, Note};
 
@@ -27,7 +27,7 @@ names!(NOTES, Note {
 } except {
     // Golden scripts have no users. The integration tests check these two events in a member's log.
     Audit, Denied,
-    // Batches that have a time of day are checked by the simulator and by the tests of levels.
+    // Batches that have a time of day are checked by the simulator and by the tests in `core/tests/levels/`.
     Timed
 });
 
@@ -36,7 +36,8 @@ names!(REASONS, Ignored {
     Duplicate {}, OtherIncarnation {}, UnknownOp {}, Incomplete {}, Leased {}
 });
 
-/// The names of the trace events and `Ignored` reasons that no node reports in `text`, which holds all scripts.
+/// The names of the trace events and `Ignored` reasons that no node reports in any script. `text` is the concatenation
+/// of all scripts.
 pub fn missing(text: &str) -> Vec<String> {
     let notes: Vec<&str> = text
         .lines()

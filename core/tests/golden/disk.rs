@@ -10,9 +10,9 @@ pub struct Disk {
     durable: RamDisk,
     /// The unsynced writes of a process that died. They are readable, but lost if the power fails.
     unsynced_writes: Vec<DiskAction>,
-    /// The records in durable writes, with their positions.
+    /// What each durable write stored, such as a journal record, and where in which file.
     extents: Vec<(FileId, Extent)>,
-    /// A copy of the directory, made by the script.
+    /// A copy of the data directory, which a script can make and later put back.
     copy: Option<RamDisk>,
 }
 
@@ -20,7 +20,7 @@ const RECORD_HEADER_BYTES: u64 = 96;
 const IDENTITY_SLOT_BYTES: u64 = 4096;
 
 impl InstantDisk for Disk {
-    /// The sync of an operation also covers earlier unsynced writes to the same file.
+    /// Performs `action` and syncs its file. So earlier unsynced writes to the same file become durable too.
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
         let (synced, rest): (Vec<_>, Vec<_>) =
             self.unsynced_writes.drain(..).partition(|write| write.file() == action.file());
@@ -94,8 +94,8 @@ impl Disk {
         true
     }
 
-    /// Flips a bit in the newest record of `index`. `part` says where: in the record's body, its header, its id slot,
-    /// or both the header and the id slot.
+    /// Flips a bit in the newest record of `index`. `part` says where: in the record's body, its header, its id slot
+    /// (the second copy of the header), or both the header and the id slot.
     pub fn rot_record(&mut self, index: Index, part: &str) -> Result<(), String> {
         let is_record = |fact: &Fact| match fact {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,
@@ -120,7 +120,7 @@ impl Disk {
         self.flip(file, offset)
     }
 
-    /// Flips a bit in each of the first `count` identity slots.
+    /// Flips a bit in each of the first `count` slots of the identity file. These are not the id slots of records.
     pub fn rot_identity(&mut self, count: u64) -> Result<(), String> {
         (0..count).try_for_each(|slot| self.flip(FileId::Identity, slot * IDENTITY_SLOT_BYTES + 20))
     }

@@ -102,8 +102,8 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     })
 }
 
-/// Builds a request or an answer. The nonce pairs an answer with its request, and is unrelated to the `DiskNonce` of
-/// `Refused`.
+/// Builds a request or an answer that carries a nonce. The nonce pairs an answer with its request, and consists of the
+/// script's values for `incarnation` and `counter`.
 fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> {
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
     let (view, index) = (words.view(), words.index("index"));

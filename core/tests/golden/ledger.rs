@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// All batches that appear in a script, on any node and in any incarnation.
 #[derive(Default)]
 pub struct Ledger {
-    /// The text of each request, by its encoding.
+    /// The text of each request in the script, keyed by the request's encoded payload.
     request_lines: BTreeMap<Vec<u8>, String>,
     batch_names: BTreeMap<Digest, String>,
     /// The cluster's id, a hash of the bootstrap data. It is shown as `CLUSTER`, so that no script depends on it.

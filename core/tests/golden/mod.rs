@@ -5,8 +5,8 @@
 //! operations in their text form. The test compares these lines with the actual ones.
 //! `UPDATE_EXPECT=1 cargo test -p iosdb-core --test nodes` rewrites them; read every changed line before you commit it.
 //!
-//! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks still
-//! apply under `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`ledger`] verifies in every script
+//! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks apply even
+//! with `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`ledger`] verifies in every script
 //! that each index has at most one proposed batch per view, and at most one chosen batch.
 
 mod backup;
@@ -51,11 +51,11 @@ fn scripts_match_recorded_output() {
 #[test]
 fn invalid_script_reports_line_and_error() {
     for (script, expected_error) in [
-        ("Nothing.\n\n> elect n0\n", "line 3: the first command is `cluster`"),
+        ("Nothing.\n\n> elect n0\n", "line 3: the first command must be `cluster`"),
         ("Nothing.\n\n> cluster nodes=3\n> dance n0\n", "line 4: there is no command `dance`"),
         ("Nothing.\n\n> cluster nodes=3\n> put n0\n", "line 4: `put` needs more words"),
         ("Nothing.\n\n> cluster nodes=3\n> deliver n0>n1 Accept\n", "line 4: no such message is in transit"),
-        ("Nothing.\n\n> cluster nodes=3\n> expect n0 leader\n", "line 4: expected `leader`"),
+        ("Nothing.\n\n> cluster nodes=3\n> expect n0 leader\n", "line 4: the status line does not satisfy"),
         ("> cluster nodes=3\n", "line 1: a script must start with a sentence that describes it"),
     ] {
         let why = script::run(script).expect_err(script);
@@ -64,7 +64,7 @@ fn invalid_script_reports_line_and_error() {
 }
 
 #[test]
-fn scripts_cover_all_notes_and_ignore_reasons() {
+fn scripts_cover_every_trace_event_and_every_reason_to_ignore_an_input() {
     let text: String = scripts().iter().map(|path| fs::read_to_string(path).expect("a readable script")).collect();
     assert_eq!(coverage::missing(&text), Vec::<String>::new());
 }

@@ -35,7 +35,7 @@ fn perform(cluster: &mut Option<Cluster>, command: &str) -> Result<Vec<String>, 
     let words: Vec<&str> = command.split_whitespace().collect();
     let Some(cluster) = cluster else {
         if words.first() != Some(&"cluster") {
-            return Err("the first command is `cluster`".to_string());
+            return Err("the first command must be `cluster`".to_string());
         }
         *cluster = Some(Cluster::new(&words[1..])?);
         return Ok(Vec::new());

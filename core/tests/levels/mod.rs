@@ -1,8 +1,9 @@
-//! Tests of cluster levels: data directories stay readable, and older binaries open them until the level is raised.
+//! Tests of cluster levels. A level is the version of the features that a cluster may use. Old data directories must
+//! stay readable, and an older binary must be able to open a directory until the cluster's level is raised.
 //!
-//! `level-1.txt` and its siblings are data directories, each written by the first binary with that level. They must
-//! never change. Bytes that such a file does not list are zero. To add a level, create an empty file, list it in
-//! `DIRECTORIES`, and run the tests with `UPDATE_EXPECT=1`.
+//! `level-1.txt` and its siblings are text dumps of data directories. Each was written by the first binary that
+//! supported its level, and must never change. A dump may omit bytes that are zero. To add a level, create an empty
+//! file, list it in `DIRECTORIES`, and run the tests with `UPDATE_EXPECT=1`.
 
 mod recording;
 mod users;
@@ -83,7 +84,7 @@ fn cluster(text: Option<&str>) -> Cluster {
     cluster
 }
 
-/// Restarts the member with a binary that supports levels up to `level`, and elects it.
+/// Restarts the member with a binary that supports levels up to `level`, and makes the member leader.
 fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     cluster.stop(N0);
     cluster.options.level = level;
@@ -93,7 +94,8 @@ fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// If this action writes an identity record, returns its level. The level is the last byte of a slot's content.
+/// If this action writes to the identity file, returns the level that it records. That file holds copies of one record
+/// in fixed-size slots, and the level is the last byte of the record.
 fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;
@@ -143,7 +145,8 @@ fn downgrade_works_until_level_is_raised() {
         assert_eq!(cluster.node(N0).unwrap().epoch(), change.epoch);
         let written = std::mem::take(&mut cluster.observer.0);
 
-        // Both halves of the identity file durably record the new level before the change is written.
+        // The identity file is updated in two halves. Both must durably record the new level before the change is
+        // written to the log.
         let entry = Batch::change(&change);
         let entry = entry.bytes();
         let has_entry = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
@@ -169,7 +172,7 @@ fn older_programs_refuse_directories_that_are_restored_with_users() {
         assert_eq!(restart(&mut cluster, USERS_LEVEL - 1).err(), refusal);
         restart(&mut cluster, level.max(USERS_LEVEL)).unwrap();
 
-        // A new member gets the users with a snapshot.
+        // A new member receives the users in a snapshot. From then on, older programs refuse its directory too.
         let (id, bootstrap) = (NodeId(1), cluster.node(N0).unwrap().roster().bootstrapped.unwrap());
         cluster.replace_disk(id, journal::format_to_join(id, 2, &genesis(), bootstrap).unwrap());
         cluster.start(id).unwrap();

@@ -1,4 +1,4 @@
-//! Writes the data directory of a new level.
+//! Generates the sample data directory for a new feature level. All later versions must be able to open that directory.
 
 use super::*;
 use iosdb_core::{Addresses, ReadDisk, Sequence, message::Body};

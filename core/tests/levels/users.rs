@@ -15,7 +15,7 @@ use iosdb_store::{
 
 const LEASE: LeaseId = LeaseId(7);
 const TOKEN: [u8; 32] = [9; 32];
-/// The version of `ada`'s password: the auth revision at which she is added.
+/// The version of `ada`'s password. It equals the revision of the authentication state at which she is added.
 const PASSWORD_VERSION: u64 = 2;
 const ADAS_SESSION: SessionId = SessionId { index: Index(23), position: 0 };
 
@@ -44,7 +44,7 @@ fn write(cluster: &mut Cluster, caller: &Caller, requests: &[Bytes]) -> Result<S
     Ok(session)
 }
 
-/// Writes the users, roles, token and lease that the directory's snapshot holds.
+/// Creates users, a role, a token and a lease. This runs before the snapshot is taken, so the snapshot holds them.
 pub fn add(cluster: &mut Cluster) {
     let requests = [
         AuthRequest::AddUser { name: "root", password: None },
@@ -63,7 +63,7 @@ pub fn add(cluster: &mut Cluster) {
     assert_eq!(write(cluster, &ada(), &[grant]), Ok(ADAS_SESSION));
 }
 
-/// Grants one more permission after the snapshot, so that only the log holds it.
+/// Grants one more permission after the snapshot, so that only the log holds this permission.
 pub fn change(cluster: &mut Cluster) {
     let request = AuthRequest::GrantPermission { role: "r", key: b"d", end: b"", allow: Allow::Read };
     write(cluster, &caller("root"), &[request.to_bytes()]).unwrap();
@@ -79,8 +79,9 @@ pub fn check(cluster: &mut Cluster) {
     let Ok(ClientResponse::Read { payload, .. }) = token else { panic!("{token:?}") };
     assert!(matches!(AuthReply::from_reply(&payload), Some(Ok(AuthReply::Token { user, .. })) if user == "ada"));
     let revoke = [encode(&[Operation::Revoke { lease: LEASE }]).unwrap()];
-    for (caller, for_session, for_lease) in [(caller("bob"), Some(Refusal::Expired), forbidden), (ada(), None, None)] {
-        assert_eq!(ask(cluster, &caller, Body::KeepAlive { session: ADAS_SESSION }).err(), for_session);
-        assert_eq!(write(cluster, &caller, &revoke).err(), for_lease);
+    let cases = [(caller("bob"), Some(Refusal::Expired), forbidden), (ada(), None, None)];
+    for (caller, session_refusal, lease_refusal) in cases {
+        assert_eq!(ask(cluster, &caller, Body::KeepAlive { session: ADAS_SESSION }).err(), session_refusal);
+        assert_eq!(write(cluster, &caller, &revoke).err(), lease_refusal);
     }
 }

@@ -39,7 +39,7 @@ struct World {
 const N0: NodeId = NodeId(0);
 
 impl World {
-    /// Three members with authentication, and the users `root` and `ada`. Ada has the empty role `r`.
+    /// Three members with authentication, and the users `root` and `ada`. Ada has the role `r`, which grants nothing.
     fn new() -> Self {
         let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
         let options =
@@ -79,6 +79,7 @@ impl World {
         self.ask(id, user, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
     }
 
+    /// Changes users or roles as `root`, in a new session, and asserts that the request succeeds.
     fn manage(&mut self, id: NodeId, request: AuthRequest<'_>) {
         let session = self.register(id, "root");
         let Ok(ClientResponse::Written { payload, .. }) = self.write(id, "root", session, request.to_bytes()) else {
@@ -103,13 +104,16 @@ fn every_member_enforces_the_latest_permissions() {
         }
         let up: Vec<NodeId> = (0..3).map(NodeId).filter(|id| down != Some(*id)).collect();
         let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][random.next_u32() as usize % 3];
-        let [admin, user] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
-        world.manage(admin, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
+        let [admin_member, user_member] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
+        world.manage(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
         let verdict = |is_denied: bool| is_denied.then_some(Refusal::Denied(Denial::Forbidden));
-        let read = world.ask(user, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
+        let read = world.ask(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
         assert_eq!(read.err(), verdict(allow == Allow::Write), "step {step}");
-        assert_eq!(world.write(user, "root", session, put.clone()).err(), Some(Refusal::Expired), "step {step}");
-        assert_eq!(world.write(user, "ada", session, put.clone()).err(), verdict(allow == Allow::Read), "step {step}");
+        // The session belongs to Ada, so even root cannot use it.
+        let write_by_root = world.write(user_member, "root", session, put.clone());
+        assert_eq!(write_by_root.err(), Some(Refusal::Expired), "step {step}");
+        let write_by_ada = world.write(user_member, "ada", session, put.clone());
+        assert_eq!(write_by_ada.err(), verdict(allow == Allow::Read), "step {step}");
         world.cluster.nodes().for_each(|node| node.service().audit().unwrap());
     }
     assert!(world.cluster.observer.0.iter().all(|count| *count > 2), "{:?}", world.cluster.observer.0);
@@ -142,7 +146,7 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
         let change = Box::new(world.cluster.node(N0).unwrap().roster().as_change());
         let epoch = change.epoch;
         let refusal = world.ask(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
-        assert!(matches!(refusal, Refusal::Deposed { .. }), "the follower has forwarded it: {refusal}");
+        assert!(matches!(refusal, Refusal::Deposed { .. }), "the follower has forwarded the change: {refusal}");
         assert_eq!(world.cluster.node(N0).unwrap().epoch() == epoch, !is_revoked);
     }
 }
@@ -215,7 +219,7 @@ fn one_user_cannot_take_all_sessions() {
     (0..3).for_each(|id| world.cluster.stop(NodeId(id)));
     world.cluster.start_all();
     assert!(world.cluster.elect(N0));
-    // Root has six sessions already.
+    // Root has six sessions already, and Ada can take only half of the remaining 14.
     let opened = (0..).take_while(|_| world.ask(N0, "ada", Body::Register).is_ok()).count();
     assert_eq!(opened, 7);
     world.manage(N0, AuthRequest::DeleteUser { name: "ada" });
@@ -256,7 +260,7 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
 }
 
 #[test]
-fn a_member_limits_refreshes_by_a_rate_limited_user_and_writes_by_an_unknown_user() {
+fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown_users_writes() {
     let mut world = World::new();
     let session = world.register(N0, "ada");
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };

@@ -10,7 +10,7 @@
 use iosdb_client::{Compare, LeaseId, Operation, Store, StoreError, Transaction};
 use std::{error::Error, time::Duration};
 
-/// A job with its description.
+/// The key of a job, and its description.
 pub type Job = (Vec<u8>, Vec<u8>);
 
 fn owner_key(job: &[u8]) -> Vec<u8> {
@@ -46,7 +46,7 @@ pub fn finish(store: &Store, worker: &str, job: &[u8]) -> Result<bool, StoreErro
 #[allow(dead_code, reason = "a test includes this file and does not call `main`")]
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
-    let worker = arguments.next().ok_or("give the name of a worker, and addresses of members")?;
+    let worker = arguments.next().ok_or("usage: jobs WORKER_NAME MEMBER_ADDRESS...")?;
     let store = Store::new(arguments, Duration::from_secs(10))?;
     let lease = store.grant(Duration::from_secs(30))?;
     while let Some((job, description)) = take(&store, &worker, lease)? {

@@ -8,13 +8,13 @@ pub(crate) fn parse_addresses(texts: impl IntoIterator<Item: ToString>, has_tls:
             return Err(format!("the address \"{text}\" is not HOST:PORT, such as 10.0.0.1:7200"));
         }
         if !has_tls && address != text {
-            return Err(format!("the address \"{text}\" needs a `Tls`; create the client with `with_tls`"));
+            return Err(format!("the address \"{text}\" requires TLS; create the client with `with_tls`"));
         }
         Ok(address.to_owned())
     };
     let addresses: Vec<String> = texts.into_iter().map(|text| parse(text.to_string())).collect::<Result<_, _>>()?;
     if addresses.is_empty() {
-        return Err("no address is given; give the HOST:PORT of a member".to_owned());
+        return Err("no address was given; pass the HOST:PORT of at least one member".to_owned());
     }
     Ok(addresses)
 }

@@ -1,4 +1,4 @@
-//! The errors of a store, and whether the failed request took effect.
+//! The errors of calls to the store. Each error also tells whether the failed request took effect.
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_store::{BriefReply, ExecutionError};
@@ -16,7 +16,7 @@ pub enum StoreError {
     Refused(ExecutionError),
     /// An argument is invalid, so nothing was sent.
     Invalid(String),
-    /// A lock, a permit, leadership or a lease was not obtained. The text gives the reason.
+    /// A lock, a semaphore's permit, an election's leadership or a lease was not obtained. The text gives the reason.
     NotObtained(String),
     /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
     LeadershipLost,
@@ -28,7 +28,8 @@ pub enum StoreError {
     Stopped,
     /// The answer does not match the request: the cluster replicates a service other than the store.
     UnexpectedReply,
-    /// The reply was lost, and was too long for the cluster to cache. So the retry got only this summary.
+    /// The original reply did not arrive, and it was too long for the cluster to cache. So when the client sent the
+    /// request again, it got only this summary.
     ReplyLost(BriefReply),
 }
 

@@ -15,7 +15,8 @@ pub struct PastChange {
     pub change: Change,
     /// The value before the change. `None` if the key did not exist, or if compaction has removed that value.
     pub previous: Option<Value>,
-    /// The time of the change, by the leader's clock. `None` for a change from before the cluster's upgrade to level 4.
+    /// The time of the change, by the leader's clock. `None` if the change was made before the cluster was upgraded
+    /// to level 4, the first format level that records times.
     pub time: Option<SystemTime>,
     pub author: Author,
 }
@@ -25,7 +26,7 @@ pub enum Author {
     Unknown,
     /// The cluster has deleted the key, because its lease expired.
     LeaseExpiry,
-    /// `user` is verified. `program` is the name that the client gave itself.
+    /// A client made the change. The cluster has verified `user`, but `program` is only what the client calls itself.
     Client {
         user: Option<String>,
         address: Option<IpAddr>,

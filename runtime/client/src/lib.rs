@@ -28,12 +28,12 @@
 //! prevents a write from being executed twice. After an error, [`StoreError::effect`] gives the outcome of the write:
 //! done, not done, or unknown.
 //!
-//! Benchmarks, and clients of services other than the store, use the module [`driver`].
+//! The lower-level module [`driver`] is for benchmarks, and for clients of replicated services other than the store.
 
 mod addresses;
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
-// The blocking store runs the futures of this module, so the module is compiled even without the feature `tokio`.
+// The blocking store runs the futures of `asynchronous`, so that module is compiled even without the feature `tokio`.
 #[cfg(not(any(feature = "tokio", doc)))]
 #[allow(dead_code, unused_imports, reason = "the blocking guards do not use every async method")]
 mod asynchronous;

@@ -76,7 +76,8 @@ impl<T> Monitor<T> {
         Poll::Pending
     }
 
-    /// Locks the state. Poisoning is ignored, because this function also runs in `Drop`, and no update panics halfway.
+    /// Locks the state. Poisoning is ignored, because this function also runs in `Drop`, where it must not panic.
+    /// Ignoring it is safe, because no update panics halfway.
     fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,5 +1,6 @@
-//! Changes the configuration of a running cluster: reads the leader's roster, edits it, requests the change, and waits
-//! until it is in force. A leader that is to be removed transfers its leadership first.
+//! Changes the configuration of a running cluster. The client reads the leader's *roster*: the current configuration,
+//! with the disks that the leader knows. Then the client edits the roster, requests the change, and waits until the
+//! change is in force. A leader that is to be removed transfers its leadership first.
 
 use crate::{
     Tls,
@@ -27,7 +28,7 @@ pub enum ChangeError {
     Unreachable(String),
     /// The edit is not valid for the current configuration. Nothing was changed.
     Edit(EditError),
-    /// The leader or the caller's check has refused the change, or another change came first.
+    /// The leader or the `check` of [`Operator::change_if`] has refused the change, or another change came first.
     NotDone(String),
     /// The outcome is unknown: the change might still take effect.
     Unknown(String),
@@ -67,8 +68,8 @@ pub struct EditOutcome {
 pub struct Operator {
     cluster: ClusterId,
     tls: Option<Tls>,
-    /// The addresses passed to `connect`, and the client addresses of all known members. The leader's address is
-    /// first.
+    /// The addresses passed to `connect`, and the client addresses of all known members. The address of the leader
+    /// that was last found is first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
     errors: Vec<String>,
@@ -79,8 +80,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Finds the cluster. `addresses` are the `host:port` of one or more members. This call and each later change fail
-    /// if they take longer than `timeout`.
+    /// Finds the cluster. `addresses` are the `host:port` of one or more members. `timeout` applies separately to
+    /// this call and to each later change.
     pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
         Self::with_tls(addresses, timeout, None)
     }
@@ -208,8 +209,8 @@ impl Operator {
     /// Waits until the epoch of `change` is in force. If the change lists the voting disks, this also waits until the
     /// first entry of the epoch is committed: only then may the disks of removed members be destroyed.
     ///
-    /// A failover can lose the change, so it is proposed again meanwhile. That is safe: a change names its epoch, and
-    /// so takes effect at most once.
+    /// A failover can lose the change, so this method proposes the change again while it waits. That is safe: a change
+    /// names the epoch that it creates, and so takes effect at most once.
     fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Roster, ChangeError> {
         // The change might have been accepted just before the timeout, so allow time to read the result.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
@@ -236,7 +237,7 @@ impl Operator {
                     }
                     ChangeProgress::Unknown => {
                         return Err(ChangeError::Unknown(format!(
-                            "epoch {epoch} is in force, and does not show the change"
+                            "epoch {epoch} is in force, and its configuration does not show whether the change was made"
                         )));
                     }
                 }

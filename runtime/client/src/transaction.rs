@@ -194,7 +194,7 @@ pub enum OperationResult {
     /// The result of a deletion: the number of deleted keys. `previous` is filled only if the deletion asked for the
     /// previous entries.
     Deleted { count: u64, previous: Vec<Entry> },
-    /// The sum after an increment.
+    /// The key's new value after an increment.
     Number(i64),
     /// The key that a sequential put has created.
     Created(Vec<u8>),

@@ -37,7 +37,7 @@ fn guide_shows_both_examples_and_they_are_short() {
 fn blocking_and_async_store_have_the_same_methods() {
     fn methods(sources: &[&'static str]) -> Vec<&'static str> {
         let impls = sources.iter().flat_map(|source| source.split("\nimpl ").skip(1));
-        // These two types are private.
+        // `RunningRecipe` and `Progress` are private types.
         let public = impls.filter(|block| !block.starts_with("RunningRecipe") && !block.starts_with("Progress"));
         let declared = |line: &'static str| line.strip_prefix("    pub fn ").or(line.strip_prefix("    pub async fn "));
         let names = public.flat_map(str::lines).filter_map(declared).filter_map(|rest| rest.split(['(', '<']).next());

@@ -1,4 +1,5 @@
-//! Tests of two client sessions (lanes) that share a connection. A scripted node decides which of them gets answers.
+//! Tests of two client sessions that share a connection. The driver calls each of its sessions a *lane*. A scripted
+//! node decides which lane gets answers.
 
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
@@ -78,7 +79,7 @@ impl Peer {
         self.socket.write_all(&chunks).unwrap();
     }
 
-    /// Answers the first pending write of this session.
+    /// Answers the first pending write of the session `target`.
     fn answer(&mut self, target: SessionId) {
         let index = self.writes.iter().position(|(session, _)| *session == target).expect("a write is pending");
         let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = self.writes.remove(index) else {
@@ -127,8 +128,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     });
     assert_eq!(driver.connections(), 2, "the other lane has kept the first connection");
 
-    // This refusal belongs to the attempt that was lost on the old connection. If it were treated as an answer to the
-    // current attempt, the operation would end.
+    // The node refuses the earlier attempt, on the old connection. If the client took this refusal for the answer to
+    // its current attempt, the operation would end.
     let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
         unreachable!()
     };
@@ -152,7 +153,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
 }
 
 #[test]
-fn an_announcement_reaches_every_lane_on_the_connection() {
+fn an_unsolicited_member_list_reaches_every_lane_on_the_connection() {
     let (mut old, mut new) = (Node::new(), Node::new());
     let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
     let options = DriverOptions { sessions: 2, connections: 1, client: ClientOptions::default() };

@@ -1,10 +1,11 @@
-//! Makes the requests of Go clients acceptable to `h2`.
+//! Makes the requests of Go clients acceptable to `h2`, the HTTP/2 library.
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
-//! `:authority` of a request. That is not a valid authority. Servers in Go accept it, but `h2` refuses the request. So
-//! an invalid authority is replaced by a constant before `h2` sees it. A valid authority is kept, because the checks
-//! for [browsers](crate::browsers) read it.
+//! `:authority` of a request. Such a name is not a valid authority. Servers in Go accept it, but `h2` refuses the
+//! request. So a filter replaces an invalid authority by a constant before `h2` sees it. A valid authority is kept,
+//! because the checks for [browsers](crate::browsers) read it.
 //!
+//! An HTTP/2 frame has this layout:
 //! ```text
 //! frame  length u24  type u8  flags u8  stream u32  payload
 //! ```
@@ -154,7 +155,8 @@ fn header_block(frame: &[u8]) -> Option<Range<usize>> {
     (start <= end).then_some(start..end)
 }
 
-/// The position of the authority's value, including its length prefix. `None` if the field is indexed or empty.
+/// The position of the authority's value, including its length prefix. `None` if the value is empty, or if the field is
+/// sent as an index into the table of earlier fields.
 fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usize>> {
     let (mut at, bytes) = (header_block.start, &frame[..header_block.end]);
     loop {
@@ -233,8 +235,8 @@ mod tests {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         // The fields are a method, a literal name and value, the authority, and one more field.
         let fields = |authority: &[u8]| [&[0x83, 0x40, 1, b'a', 2, b'b', b'c', 0x41][..], authority, &[0x84]].concat();
-        let (before, after) = (fields(b"\x0ahttp://a:1"), fields(&REPLACEMENT));
-        let other_frames = [frame(0, 0, &before), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
+        let (original, replaced) = (fields(b"\x0ahttp://a:1"), fields(&REPLACEMENT));
+        let other_frames = [frame(0, 0, &original), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
         for (flags, head, tail) in [
             (0, &b""[..], &b""[..]),
             (PADDED, &[2], &[0, 0]),
@@ -243,7 +245,7 @@ mod tests {
         ] {
             let request = |fields: &[u8]| frame(HEADERS, flags, &[head, fields, tail].concat());
             let all = |fields| [&preface[..], &other_frames, &request(fields), &other_frames].concat();
-            assert_eq!(filtered(&all(&before)), all(&after));
+            assert_eq!(filtered(&all(&original)), all(&replaced));
         }
     }
 

@@ -2,13 +2,13 @@
 //! the private network, so requests from other sites' pages may neither read nor write data.
 //!
 //! Two attacks are prevented:
-//! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
-//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each of these headers that is present must show that
-//!   the page has this member's origin. A write needs at least one of these headers: even a GET can write, and an
-//!   `<img>` on a no-referrer page can send a GET with none of them.
-//! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
-//!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be either a name from
-//!   the configuration or an IP address, which no page can rebind.
+//! - *Cross-site requests*: a page sends a request to this member's address. Browsers describe the sending page in the
+//!   headers `Origin`, `Referer` and `Sec-Fetch-Site`, but may omit any of them. Each of these headers that is present
+//!   must show that the page has this member's origin. A write needs at least one of these headers, because even a GET
+//!   can write, and an `<img>` on a no-referrer page can send a GET with none of them.
+//! - *DNS rebinding*: an attacker serves a page from `evil.example`, and then makes that name resolve to this member's
+//!   address. The browser now treats the member as same-origin with the page. The page's requests still have that name
+//!   as `Host`. So `Host` must be an IP address or a name from the configuration; an attacker can rebind neither.
 //!
 //! Non-browser clients are exempt from these checks, because their `Host` can be any name, such as a load balancer's.
 //! Browsers are recognized by `Accept-Language`, which every browser sends and a page cannot remove. `fetch` in Node.js
@@ -68,7 +68,7 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
 }
 
-/// Refuses a read or write if a browser sent it on behalf of another site's page. The error gives the reason.
+/// Refuses a read or write that a browser may have sent on behalf of another site's page. The error gives the reason.
 pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Access) -> Result<(), String> {
     if !is_from_browser(request) {
         return Ok(());

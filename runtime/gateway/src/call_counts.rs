@@ -26,9 +26,9 @@ const UNANSWERED: [Error; 4] = [error::NO_LEADER, error::TIMED_OUT, error::TOO_M
 pub struct CallCounts {
     /// In the order of [`METHODS`].
     methods: Vec<MethodCounts>,
-    /// The time of the gateway's most recent turn.
+    /// The time of the most recent call of `Gateway::turn`, which does the gateway's pending work.
     pub(crate) now: Time,
-    /// Writes that were cancelled, timed out, or were refused for overload or the lack of a leader.
+    /// Writes that were cancelled, that timed out, or that were refused because of overload or the lack of a leader.
     pub failed_writes: u64,
     /// Bytes of messages from clients, in uncompressed protobuf.
     pub received_bytes: u64,
@@ -41,7 +41,7 @@ pub struct MethodCounts {
     pub started: u64,
     /// Number of finished calls, indexed by status code.
     pub ended: [u64; CODE_COUNT],
-    /// Call latency, measured at the granularity of gateway turns.
+    /// Call latency. The clock for this measurement advances only with each call of `Gateway::turn`.
     pub durations: Histogram,
 }
 

@@ -1,8 +1,8 @@
 //! An etcd v3 client, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
 //!
-//! The caller owns the socket. After receiving bytes or starting calls, it calls [`Client::advance`] to drive the
-//! connection, and [`Client::take_output`] to get the bytes to send. Then each [`ClientCall`] can be polled for its
-//! reply.
+//! The caller owns the socket. After the caller has received bytes or started gRPC calls, it runs [`Client::advance`]
+//! to drive the connection, and [`Client::take_output`] to get the bytes to send. Then each [`ClientCall`] can be
+//! polled for its reply.
 
 use crate::{
     error::{COMPACTED, Code, UNEXPECTED_COMPRESSION},

@@ -1,8 +1,8 @@
 //! Automatic compaction: retains history for a configured time, within this member's memory budget.
 //!
 //! A compaction is an ordinary write, so all members compact at the same point of the log. Thus members with different
-//! budgets still have the same results and the same state hash. Every member may propose a compaction, so the smallest
-//! budget decides.
+//! budgets still have the same results and the same state hash. Every member may propose a compaction, so the member
+//! with the smallest budget decides how much history is kept.
 
 use crate::status::MemberStatus;
 use iosdb_core::{Revision, Span, Time};
@@ -26,7 +26,7 @@ pub struct Retention {
 }
 
 impl Default for Retention {
-    /// Kubernetes expects to read the revisions of the last ten minutes.
+    /// The default time is ten minutes, because Kubernetes expects that revisions of this age can still be read.
     fn default() -> Self {
         Self { time: Span::secs(600), small_bytes: 256 << 20, store_bytes: 2 << 30 }
     }

@@ -33,8 +33,8 @@ pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
-    /// The caller of the last request with a token or a password. It appears only in lists of connections, and gives no
-    /// rights.
+    /// The caller of the last request that had a token or a password. This field is only for display in lists of
+    /// connections, and grants no rights.
     pub last_login: Option<Caller>,
     /// Whether the connection may carry a password, for example because it uses TLS or loopback.
     pub is_confidential: bool,
@@ -119,10 +119,10 @@ impl Connection {
         if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }
-        // Allow for JSON overhead: base64 alone makes a message a third larger.
         let message_max = self.message_bytes_max;
         let (body_max, streams_max) = match self.scope {
             Scope::Monitoring => (MONITORING_BODY_MAX, MONITORING_STREAMS_MAX),
+            // A JSON body may be 1.5 times as large as a message: base64 alone makes a message a third larger.
             Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {

@@ -19,7 +19,7 @@ use std::borrow::Cow;
 pub(crate) struct Error {
     pub code: Code,
     pub text: Cow<'static, str>,
-    /// The limit that the call has reached.
+    /// The limit that caused the error, if any.
     pub limit: Option<Limit>,
 }
 
@@ -45,7 +45,8 @@ impl Error {
         self
     }
 
-    /// The error for exceeding a limit that has no equivalent error in etcd. Its text names the limit and the metric.
+    /// The error for exceeding a limit that has no equivalent error in etcd. The text names the limit, and the
+    /// metric that counts such refusals.
     pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
         Self::with_text(code, format!("limit `{}` in `{REFUSALS_METRIC}`: {what}", limit.name())).at(limit)
     }
@@ -102,8 +103,8 @@ pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdser
 pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out");
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
-// After either of the next two errors, etcd's Go client logs in again and retries, even a write. So return them only
-// for requests that were not executed.
+// After either of the next two errors, etcd's Go client logs in again and repeats the request, even if it is a write.
+// So return these errors only for requests that were not executed.
 pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty");
 pub(crate) const INVALID_TOKEN: Error = Error::new(Code::Unauthenticated, "etcdserver: invalid auth token");
 pub(crate) const PERMISSION_DENIED: Error = Error::new(Code::PermissionDenied, "etcdserver: permission denied");
@@ -115,13 +116,15 @@ pub(crate) const NO_PERMISSION: Error = Error::new(InvalidArgument, "etcdserver:
 pub(crate) const PASSWORD_IN_PLAIN_TEXT: Error =
     Error::new(Code::PermissionDenied, "this address has no TLS, so it accepts no password from another machine");
 pub(crate) const PASSWORD_TOO_LONG: Error = Error::new(InvalidArgument, "a password has at most 1024 bytes");
+// The next three errors concern elections among clients, not the leader of the cluster.
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client");
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
-pub(crate) const NOT_STREAMED: Error = Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
+pub(crate) const UNSUPPORTED_IN_RANGE_STREAM: Error =
+    Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
 pub(crate) const UNKNOWN_SERVICE: Error = Error::new(NotFound, "unknown service");
 pub(crate) const PATH_NOT_FOUND: Error = Error::new(NotFound, "Not Found");
 pub(crate) const BAD_HOST_HEADER: Error =

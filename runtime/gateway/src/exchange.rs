@@ -24,7 +24,8 @@ use std::collections::VecDeque;
 /// so that a client that calls this address by mistake can be told the right address.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 
-/// A body with more than this many [elements](json::count_elements) is decoded only after its caller is checked.
+/// A JSON body with at most this many [elements](json::count_elements) (objects and fields) is decoded at once. A
+/// larger body is costly to decode, so it is decoded only after its caller is checked.
 const SIMPLE_ELEMENTS_MAX: usize = 64;
 
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
@@ -33,6 +34,7 @@ pub(crate) const HEADER_COUNT_MAX: usize = 100;
 /// The size of a request's head in memory. This can exceed the bytes received, because HTTP/2 can encode a
 /// header in one byte.
 pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
+    // An estimate of the memory that each header needs in addition to its name and value.
     const ENTRY_BYTES: usize = 160;
     let headers = head.headers.iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
     let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
@@ -46,20 +48,20 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
-    /// Parts of the body, each with a length. For a part that holds streamed reply data, that is the length of the data
-    /// in protobuf form. For any other part, it is 0.
+    /// Parts of the body. Each comes with the number of protobuf bytes that it was converted from, which the transport
+    /// reports as consumed once the part is sent. The number is 0 for a body that is queued as a whole.
     pub parts: VecDeque<(Bytes, usize)>,
     /// Whether the last part of the body has been queued.
     pub is_complete: bool,
-    /// The length of the body, if it is known in advance. It is `None` for a stream, so that each line is sent as its
-    /// own chunk.
+    /// The length of the body, if it is known in advance. It is `None` for a streaming reply, so that each line of
+    /// JSON is sent as its own HTTP chunk.
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
-    /// Converts a reply message that arrives in parts to JSON.
+    /// The JSON encoder for a reply message that arrives in parts.
     encoder: Encoder,
     /// JSON that is not in `parts` yet, and the length of its protobuf form.
-    text: (Vec<u8>, usize),
+    pending_json: (Vec<u8>, usize),
 }
 
 impl Exchange {
@@ -141,7 +143,7 @@ impl Exchange {
         if let (ReplyPart::Whole(message), false) = (&part, method.is_server_streaming) {
             return *reply = message.clone();
         }
-        let (text, length) = &mut self.text;
+        let (text, length) = &mut self.pending_json;
         *length += part.len();
         if method.is_server_streaming && text.is_empty() {
             text.extend(b"{\"result\":");
@@ -161,7 +163,7 @@ impl Exchange {
             }
             text.extend(b"}\n");
         }
-        let (text, length) = std::mem::take(&mut self.text);
+        let (text, length) = std::mem::take(&mut self.pending_json);
         self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
         self.parts.push_back((text.into(), length));
     }

@@ -1,4 +1,5 @@
-//! Ties connections, calls and services together, and accounts for their memory.
+//! Ties connections, calls and services together, and accounts for their memory. A *call* is an invocation of a gRPC
+//! method, over gRPC or JSON. Any other HTTP request is just called a *request* here, and the driver answers it.
 
 use crate::{
     browsers::AllowedHosts,
@@ -45,7 +46,7 @@ pub struct HttpRequest {
 }
 
 /// A login or HTTP request that waits until its credentials are verified.
-enum Unidentified {
+enum Unverified {
     Login(ConnectionId),
     Request(Box<HttpRequest>),
 }
@@ -76,7 +77,7 @@ pub struct Gateway {
     call_by_stream: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
-    unidentified: BTreeMap<CallId, Unidentified>,
+    unverified: BTreeMap<CallId, Unverified>,
     logins: Vec<(ConnectionId, Result<Caller, String>)>,
     /// Requests that have no response yet, whether or not the driver has taken them.
     unanswered_requests: BTreeSet<StreamId>,
@@ -105,7 +106,7 @@ impl Gateway {
             calls: Calls::new(scheme, limits, reached_limits, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
-            unidentified: BTreeMap::new(),
+            unverified: BTreeMap::new(),
             logins: Vec::new(),
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
@@ -118,7 +119,7 @@ impl Gateway {
         }
     }
 
-    /// Lets browsers address this member by `allowed_hosts`.
+    /// Allows browsers to reach this member under the host names in `allowed_hosts`.
     pub fn with_allowed_hosts(self, allowed_hosts: AllowedHosts) -> Self {
         Self { allowed_hosts: Rc::new(allowed_hosts), ..self }
     }
@@ -159,8 +160,8 @@ impl Gateway {
         }
     }
 
-    /// Sets the caller (address and user) of a connection's requests. The gateway adds the user agent as the name of
-    /// the calling program.
+    /// Sets the caller (address and user) of a connection's requests. The gateway fills in the name of the calling
+    /// program from each request's `User-Agent` header.
     pub fn set_caller(&mut self, connection: ConnectionId, caller: Caller) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.caller = caller;
@@ -190,8 +191,8 @@ impl Gateway {
         self.connections.entry(connection).and_modify(|open| open.last_login = Some(caller));
     }
 
-    /// The caller to show in lists of connections: the last caller that sent credentials on this connection. If there
-    /// was none, it is the caller from [`Gateway::set_caller`].
+    /// The caller to show in lists of connections: the last caller that sent credentials on this connection. If no
+    /// caller sent any, this returns the caller from [`Gateway::set_caller`].
     pub fn last_caller(&self, connection: ConnectionId) -> Option<&Caller> {
         self.connections.get(&connection).map(|open| open.last_login.as_ref().unwrap_or(&open.caller))
     }
@@ -215,7 +216,8 @@ impl Gateway {
         }
     }
 
-    /// Whether a connection accepts more input. A connection that has stopped resumes when its client reads a response.
+    /// Whether a connection accepts more input. A connection whose input buffer is full accepts input again once its
+    /// client reads a response.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
@@ -233,8 +235,8 @@ impl Gateway {
         self.connections.get(&connection).and_then(Connection::deadline)
     }
 
-    /// Handles the timeout of a connection. Returns whether the client gets a grace period to close the connection
-    /// itself.
+    /// Starts a graceful shutdown of a connection that has timed out. Returns whether the client gets a grace period to
+    /// close the connection itself.
     pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
         let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
         if is_retiring {
@@ -251,7 +253,8 @@ impl Gateway {
         self.connections.get_mut(&connection)?.protocol_mut()
     }
 
-    /// Whether a connection has received the complete head of a request, or the preface of HTTP/2.
+    /// Whether a connection has received the complete head of a request, or the preface of HTTP/2. This identifies the
+    /// client's protocol, not its user.
     pub fn is_identified(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_some_and(Protocol::is_identified)
     }
@@ -393,7 +396,7 @@ impl Gateway {
         std::mem::take(&mut self.connections_with_output)
     }
 
-    /// Bytes to send. If the output buffer was full, more may follow in the next turn.
+    /// Takes the bytes to send on a connection. If the output buffer was full, more may follow in the next turn.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
         let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
         if self.reached_limits.record("output_bytes_max", output.len() >= self.limits.output_bytes_max) {
@@ -414,10 +417,11 @@ impl Gateway {
         self.calls.is_auth_enabled()
     }
 
-    /// Starts a login for a native connection, which the driver serves itself. The password is verified once the member
-    /// has started. `client` holds the connection's current caller, and whether the connection may carry a password.
+    /// Starts a login for a connection that uses the native protocol of Ios. The driver serves such connections itself.
+    /// The password is verified once the member has started. `client` is a pair: the connection's current caller, and a
+    /// flag that says whether the connection may carry a password.
     pub fn log_in(&mut self, connection: ConnectionId, client: (Caller, bool), credentials: Credentials) {
-        self.identify(Unidentified::Login(connection), client, async move |call| call.log_in(&credentials).await);
+        self.identify(Unverified::Login(connection), client, async move |call| call.log_in(&credentials).await);
     }
 
     /// Takes the results of [`Gateway::log_in`]. A wrong password yields a caller marked as rejected; an error means
@@ -426,8 +430,8 @@ impl Gateway {
         std::mem::take(&mut self.logins)
     }
 
-    /// Takes a job that the driver must run on another thread. No further job is returned until the driver calls
-    /// [`Gateway::finish_password_job`].
+    /// Takes a job that hashes or verifies a password. The driver must run the job on another thread. No further job is
+    /// returned until the driver calls [`Gateway::finish_password_job`].
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
         self.calls.take_password_job()
     }
@@ -439,7 +443,7 @@ impl Gateway {
 
     fn identify(
         &mut self,
-        waiting: Unidentified,
+        waiting: Unverified,
         client: (Caller, bool),
         identify: impl AsyncFnOnce(&Call) -> Result<Caller, error::Error> + 'static,
     ) {
@@ -447,19 +451,19 @@ impl Gateway {
             return self.finish_identification(waiting, Err(error::TOO_MANY_REQUESTS));
         }
         let serve = async |call: Call| identify(&call).await.map(|caller| call.report_caller(caller));
-        self.unidentified.insert(self.calls.start(client, false, |call| Box::pin(serve(call))), waiting);
+        self.unverified.insert(self.calls.start(client, false, |call| Box::pin(serve(call))), waiting);
     }
 
-    fn finish_identification(&mut self, waiting: Unidentified, result: Result<Caller, error::Error>) {
+    fn finish_identification(&mut self, waiting: Unverified, result: Result<Caller, error::Error>) {
         match (waiting, result) {
-            (Unidentified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
-            (Unidentified::Request(request), Ok(caller)) => {
+            (Unverified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
+            (Unverified::Request(request), Ok(caller)) => {
                 if let HttpOrigin::Client(stream) = request.id.0 {
                     self.record_login(stream.connection, caller.clone());
                 }
                 self.requests.push(HttpRequest { caller, ..*request });
             }
-            (Unidentified::Request(request), Err(error)) => {
+            (Unverified::Request(request), Err(error)) => {
                 self.respond_to(request.id, crate::exchange::refusal(error.code.http_status(), &error));
             }
         }
@@ -474,7 +478,7 @@ impl Gateway {
         }
         let caller = request.caller.clone();
         let client = (caller.clone(), self.is_confidential(connection));
-        self.identify(Unidentified::Request(Box::new(request)), client, async move |call| {
+        self.identify(Unverified::Request(Box::new(request)), client, async move |call| {
             call.hold(bytes)?;
             match header {
                 Some(header) => call.identify(&header).await,
@@ -575,8 +579,8 @@ impl Gateway {
     fn advance(&mut self, now: Time, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let mut events = Vec::new();
-        // Do not answer the preface while starting. If a gRPC client got an answer, it would send its calls to this
-        // member, and would not retry a refused write.
+        // Do not answer the HTTP/2 preface while the member is starting. If a gRPC client got an answer, it would send
+        // its calls to this member, and would not retry a refused write.
         let is_http2_before_start = connection.has_pending_http2_preface()
             && !self.calls.has_member_started()
             && connection.scope != Scope::Monitoring;
@@ -672,8 +676,8 @@ impl Gateway {
         }
     }
 
-    /// Starts or refuses a call. `undecoded_json` is set if the call's JSON body has yet to be decoded. It then holds
-    /// the method that decodes the body.
+    /// Starts or refuses a call. If the call's JSON body has yet to be decoded, `undecoded_json` holds the method that
+    /// decodes the body.
     fn open(
         &mut self,
         stream: StreamId,
@@ -723,8 +727,8 @@ impl Gateway {
         self.finish(stream, Err(refusal));
     }
 
-    /// Caps the calls of unauthenticated clients, which could otherwise use up the call limit: some methods need no
-    /// authentication, and a call may stay open forever.
+    /// Whether the limits for unauthenticated clients allow one more call. Without these limits, such clients could use
+    /// up `calls_max`, because some methods need no authentication, and a call may stay open forever.
     fn has_room_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
         const PROBES_OF_CONNECTION_MAX: usize = 16;
         const CALLS_OF_ADDRESS_MAX: usize = 1024;
@@ -764,12 +768,12 @@ impl Gateway {
                 CallOutput::End(call, result) => {
                     if let Some(stream) = self.detach(call, result.as_ref().err()) {
                         self.finish(stream, result);
-                    } else if let Some((waiting, error)) = self.unidentified.remove(&call).zip(result.err()) {
+                    } else if let Some((waiting, error)) = self.unverified.remove(&call).zip(result.err()) {
                         self.finish_identification(waiting, Err(error));
                     }
                 }
                 CallOutput::Identified(call, caller) => {
-                    if let Some(waiting) = self.unidentified.remove(&call) {
+                    if let Some(waiting) = self.unverified.remove(&call) {
                         self.finish_identification(waiting, Ok(caller));
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call) {
                         self.record_login(stream.connection, caller);

@@ -20,8 +20,8 @@ pub(crate) fn prefix(length: usize) -> [u8; PREFIX_LENGTH] {
     [0, a, b, c, d]
 }
 
-/// The length of the first message in `data`, prefix included, once the prefix has arrived. Fails if the message has
-/// more than `limit` bytes.
+/// The length of the first message in `data`, including its prefix. Returns `None` if the prefix is still incomplete.
+/// Fails if the message has more than `limit` bytes.
 pub(crate) fn message_length(data: &[u8], limit: usize) -> Result<Option<usize>, Error> {
     let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX_LENGTH>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
@@ -37,7 +37,8 @@ pub(crate) fn is_compressed(data: &[u8]) -> bool {
     data.first() == Some(&1)
 }
 
-/// Decompresses a message into `plain`. It stops after `limit` bytes, whatever length the message declares.
+/// Decompresses a message into `plain`. Fails as soon as the output exceeds `limit` bytes, regardless of the length
+/// that the message declares.
 pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
     let mut decoder = GzDecoder::new(message).take(limit as u64 + 1);
     match decoder.read_to_end(plain) {
@@ -54,7 +55,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
     }
 }
 
-/// Percent-encodes everything except printable ASCII, as gRPC does in the text of an error.
+/// Percent-encodes `%` and every byte that is not printable ASCII, as gRPC does in the text of an error.
 pub(crate) fn percent_encoded(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {

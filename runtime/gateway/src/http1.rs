@@ -1,7 +1,7 @@
 //! One HTTP/1.1 connection, as a state machine over bytes.
 //!
-//! `hyper` reads from and writes to a [`Pipe`]. It passes each request to a [`Handler`], and waits for the [`Exchange`]
-//! to have a response. Requests on one connection are served one after the other.
+//! `hyper` reads from and writes to a [`Pipe`]. It passes each request to a [`Handler`]. The handler waits until the
+//! request's [`Exchange`] has a response. Requests on one connection are served one after the other.
 
 use crate::{
     browsers::AllowedHosts,
@@ -168,7 +168,7 @@ pub(crate) struct Http1Connection {
     allowed_hosts: Rc<AllowedHosts>,
     phase: RequestPhase,
     phase_started_at: Time,
-    /// A request has begun to arrive.
+    /// Whether the next request has begun to arrive. Also true on a new connection, so that `RECEIVE_TIMEOUT` applies.
     has_request_begun: bool,
     is_closed: bool,
 }

@@ -27,7 +27,8 @@ const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Counts the objects and fields of a body. Each costs far more to decode than its few bytes suggest.
+/// Estimates the number of objects and fields in a JSON body. Each such element costs far more to decode than its few
+/// bytes suggest.
 pub(crate) fn count_elements(body: &[u8]) -> usize {
     body.iter().filter(|byte| matches!(byte, b'{' | b',')).count()
 }
@@ -37,7 +38,7 @@ pub(crate) fn count_elements(body: &[u8]) -> usize {
 pub(crate) struct Method {
     /// The method's path in gRPC.
     pub path: String,
-    /// The method is server-streaming: the response has one line for each message.
+    /// Whether the method is server-streaming. If so, the response has one line for each message.
     pub is_server_streaming: bool,
     is_client_streaming: bool,
     request: MessageDescriptor,
@@ -85,7 +86,8 @@ impl Method {
         }
     }
 
-    /// The messages in the body of a request. An empty body is an empty message, unless the method is client-streaming.
+    /// Translates the JSON body of a request into protobuf messages. An empty body counts as one empty message, unless
+    /// the method is client-streaming.
     pub fn decode(&self, body: &[u8]) -> Result<Vec<Bytes>, Error> {
         let (mut messages, mut reader) = (Vec::new(), Deserializer::from_slice(body));
         while reader.end().is_err() && (self.is_client_streaming || messages.is_empty()) {
@@ -105,7 +107,7 @@ impl Method {
         encode(&self.reply, reply, text);
     }
 
-    /// Begins a reply of `length` bytes that arrives in parts.
+    /// Begins the JSON of a reply that arrives in parts. `length` is the size of the whole reply in protobuf.
     pub fn begin(&self, length: usize, text: &mut Vec<u8>) -> Encoder {
         text.push(b'{');
         Encoder { open: vec![OpenMessage { descriptor: self.reply.clone(), bytes_left: length, last_field: None }] }
@@ -210,8 +212,8 @@ mod tests {
         let message = Bytes::from(transaction.encode_to_vec());
         let (method, mut whole) = (&METHODS["/v3/kv/txn"], Vec::new());
         method.encode(message.clone(), &mut whole);
-        // Split points: after `succeeded`, after the lengths of both nested messages, after each pair, and after the
-        // range.
+        // Split points: after `succeeded`, after the lengths of both nested messages, after each key-value pair, and
+        // after the range response.
         for end in [2, 4, 6, 13, 20, 22] {
             let mut text = Vec::new();
             let mut encoder = method.begin(message.len(), &mut text);

@@ -1,7 +1,8 @@
 //! Implements the etcd v3 protocol, so that etcd clients can use the store of Ios unchanged.
 //!
 //! A [`Gateway`] has no socket, clock, thread or randomness of its own. Its driver gives it the bytes of clients, the
-//! responses of the node, a [`MemberStatus`] and the time. It returns bytes for clients and requests for the node.
+//! responses of the node, a [`MemberStatus`] and the time. The gateway returns bytes for clients and requests for the
+//! node.
 //!
 //! ```
 //! # use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse};
@@ -22,13 +23,13 @@
 //! ```
 //!
 //! A call passes through four layers:
-//! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
-//!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). Like the gateway, the libraries `h2` and `hyper`
-//!   need no socket and no async runtime.
+//! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. gRPC runs over [HTTP/2](http2).
+//!   [JSON](exchange) runs over either HTTP/2 or [HTTP/1.1](http1). The libraries `h2` and `hyper` implement HTTP. Like
+//!   the gateway, they need no socket and no async runtime.
 //! - *Calls*: each call is a future that reads its own inbox ([`calls`]). A call has a method, the client's messages,
 //!   replies, and a final status. Nothing in this layer depends on the transport.
-//!   Before its method runs, a call identifies its caller and checks that the caller has the right that the method
-//!   requires. [`services`] lists these rights.
+//!   Before its method runs, a call authenticates its caller and checks that the caller is allowed to use the method.
+//!   [`services`] lists the right that each method requires.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.

@@ -7,18 +7,18 @@ use crate::{
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
-/// A request of up to this many bytes is never refused for lack of memory, because it is smaller than the state that
-/// its call needs anyway.
+/// A request of up to this many bytes is never refused for lack of memory, because every call needs more memory than
+/// that for its own state.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
-/// Limits for all clients together, and for each of their streams. Calls and sessions have a
-/// [reserve](iosdb_core::fair::has_room) beyond their limit, for tenants with low usage.
+/// Limits for all clients together, and for each of their streams. When the limit of calls or of sessions is reached,
+/// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_room).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls_max: usize,
-    /// Maximum bytes held in memory for one reply: the keys to be sorted, the list of leases, or one revision of a
-    /// watch. The driver limits the total of all replies: see [`crate::Gateway::memory`].
+    /// Maximum bytes held in memory for one reply: the keys to be sorted, the list of leases, or a watch's events of
+    /// one revision. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
     /// Maximum number of compares in a transaction, and of operations in each branch: etcd's `--max-txn-ops`.
     pub transaction_operations_max: usize,
@@ -42,8 +42,8 @@ pub struct Limits {
     pub output_bytes_max: usize,
     /// Once a session has this many requests in flight, further requests use the next session.
     pub session_requests_max: usize,
-    /// Maximum number of sessions, not counting the one for urgent requests. When all sessions are full, requests are
-    /// refused.
+    /// Maximum number of sessions, not counting the session for urgent requests (lease keep-alives and health checks).
+    /// When all sessions are full, requests are refused.
     pub sessions_max: usize,
     /// Maximum number of leases refreshed by one request.
     pub refresh_batch_max: usize,
@@ -76,7 +76,7 @@ impl Default for Limits {
 /// The limits that a gateway has reached. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReachedLimits {
-    /// The names of the [`Limits`] that have caused work to be split, deferred or refused.
+    /// The names of the fields of [`Limits`] that have caused work to be split, deferred or refused.
     fields: Rc<RefCell<BTreeSet<&'static str>>>,
     refusals: Rc<RefCell<Refusals>>,
 }

@@ -1,7 +1,7 @@
 //! Queues password hashing, which is too slow to run on the gateway's thread.
 //!
 //! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
-//! address. After a wrong password, the jobs of that address pause.
+//! address. After an address has sent a wrong password, its queue pauses briefly.
 //!
 //! A password that was verified recently needs no job. But a login with that password still waits in the queue if the
 //! same address has just tried another password for the same user. Without that wait, a fast answer would confirm a
@@ -24,11 +24,14 @@ use std::{
 
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Maximum number of waiting jobs, for all addresses together.
 const WAITING_MAX: usize = 4096;
+/// Limit on the waiting jobs of one client address.
 const WAITING_OF_ADDRESS_MAX: usize = 512;
+/// Capacity of the cache of verified passwords.
 const VERIFIED_MAX: usize = 4096;
-/// The weight of a job in its fair queue. It equals the queue's quantum, so the next user name gets its turn after each
-/// job.
+/// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per turn), so the
+/// next user name gets its turn after each job.
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
 const FAILURE_PAUSE: Span = Span::millis(200);
@@ -83,8 +86,9 @@ pub(crate) struct Passwords {
     /// The address whose job runs, or ran last.
     current: Address,
     running: Option<(RequestId, Tenant, Option<Fingerprint>)>,
-    /// The running job, until the driver takes it.
+    /// The job that was just started. It stays here until the driver takes it.
     pub job: Option<PasswordJob>,
+    /// The completed requests, each with the hash of its password, or `None` if the password is wrong.
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
     verified: BTreeSet<Fingerprint>,
     /// The seed for tokens. Every job mixes in entropy, so the seed is random before the first token is issued.
@@ -134,7 +138,7 @@ impl Passwords {
         self.advance(now);
     }
 
-    /// Completes the jobs that have expired or hit the cache, and starts the next job.
+    /// Completes the waiting jobs that have timed out or whose password is now in the cache, and starts the next job.
     pub fn advance(&mut self, now: Time) {
         let running_address = self.running.map(|_| self.current);
         let is_ready =
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_login_waits_for_one_wrong_password_of_another_user_at_its_address() {
+    fn a_first_login_waits_for_only_one_guess_when_its_address_has_queued_many_for_another_user() {
         let passwords = &mut Passwords::default();
         (0..1000).for_each(|id| submit(passwords, id, 1, "wrong"));
         run(passwords, Time::ZERO);
@@ -209,7 +213,8 @@ mod tests {
 
     #[test]
     fn a_verified_password_waits_only_after_a_guess_for_its_user() {
-        // The guesses for 1000 other users fill the queue, so the guess for `root` is then refused at once.
+        // `others` is the number of other users with a queued guess. With 1000 of them the queue is full, so the guess
+        // for `root` is refused at once.
         for others in [0, 10, 1000] {
             let passwords = &mut Passwords::default();
             submit(passwords, 0, 1, "right");

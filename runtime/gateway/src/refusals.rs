@@ -14,7 +14,7 @@ pub enum Limit {
     MaxTxnOps,
     /// A queue in the node or in the gateway's session pool is full.
     Overload,
-    /// The length of a message in gRPC.
+    /// A reply is longer than the longest message that gRPC allows.
     ReplyBytes,
     /// The number of keys that one request may visit.
     RequestKeys,

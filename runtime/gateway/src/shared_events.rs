@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 /// Maximum number of payloads in the cache.
 const CACHE_CAPACITY: usize = 64;
-/// Maximum total bytes of cached payloads and encodings. A single entry may exceed the limit.
+/// Maximum total bytes of cached payloads and encodings. An entry that alone exceeds the limit is still cached.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]

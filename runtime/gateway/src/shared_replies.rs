@@ -1,8 +1,8 @@
 //! Long replies that differ only in their headers share their memory until they are sent.
 //!
 //! Many clients often read or watch the same long value, and some read their replies slowly or never. A copy for each
-//! client would need new memory from the system. The system zeroes that memory first, and a virtual machine may have to
-//! get it from its host. That takes milliseconds, during which no client is served.
+//! client would need new memory from the operating system, which zeroes that memory first. A virtual machine may also
+//! have to get the memory from its host. That takes milliseconds, during which no client is served.
 //!
 //! Sharing affects only speed: the memory limits count each reply in full.
 
@@ -17,8 +17,8 @@ use std::{
 const SHARED_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of different replies in the cache.
 const CACHE_CAPACITY: usize = 64;
-/// Replies are first compared by a prefix of this many bytes, and only the newest match is then compared in full. The
-/// prefix holds the first key and its revisions.
+/// A new reply is first compared with the cached ones by a prefix of this many bytes. Only the newest cached reply that
+/// matches is then compared in full. The prefix holds the reply's first key and the revisions of that key.
 const PREFIX_LENGTH: usize = 512;
 /// The protobuf tag of field 1. In etcd's replies, that field is the header.
 const HEADER_TAG: u8 = 0x0a;
@@ -36,8 +36,8 @@ impl AsRef<[u8]> for Body {
 }
 
 impl SharedReplies {
-    /// Splits a message in two. The first part is short and may be empty. The second one may share its memory with
-    /// other replies.
+    /// Splits a message into its header and its body. The body may share its memory with other replies. If the message
+    /// is too short to be shared, or has no short header, the first part is empty and the second is the whole message.
     pub fn split(&mut self, mut message: Bytes) -> (Vec<u8>, Bytes) {
         if message.len() < SHARED_BYTES_MIN {
             return (Vec::new(), message);

@@ -20,8 +20,8 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// The Raft term that is reported to etcd clients: a number that grows with each view. A view is a round and a
-    /// node, and there are fewer than 64 nodes.
+    /// The Raft term that is reported to etcd clients: a number that grows with each view. A view is a pair of a round
+    /// number and a node id. Node ids are below 64, so the id fits into the low six bits.
     pub(crate) fn term(&self) -> u64 {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
@@ -36,7 +36,7 @@ impl MemberStatus {
     }
 }
 
-/// The id by which etcd clients know a member. It is the node id plus one, because they treat 0 as "no member".
+/// The id by which etcd clients know a member. It is the node id plus one, because etcd clients treat 0 as "no member".
 pub fn member_id(node: NodeId) -> u64 {
     u64::from(node.0) + 1
 }

@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
-/// while a request is unanswered, and `h2` stops reading until the client has read the answer to its ping.
+/// while a request is unanswered, and `h2` stops reading while it cannot write its answer to a client's ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Maximum bytes buffered for the socket, by default. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
@@ -48,7 +48,8 @@ pub(crate) enum Event {
         credentials: Option<http::HeaderValue>,
         /// The client wants an error if this member has no leader.
         needs_leader: bool,
-        /// Set for a call in JSON. Its only message is the request's body, which the call itself decodes.
+        /// The call's method, if the request is in JSON and has yet to be decoded. The only message of such a call is
+        /// the request's body, which the call itself decodes.
         undecoded: Option<&'static crate::json::Method>,
     },
     Message {
@@ -145,8 +146,8 @@ pub(crate) trait Protocol {
     /// Starts a graceful shutdown: refuses new calls, and notifies the client.
     fn stop(&mut self);
 
-    /// Starts a graceful shutdown after a timeout. Returns whether the client gets a grace period to close the
-    /// connection.
+    /// Starts a graceful shutdown of a connection that has timed out. Returns whether the client gets a grace period to
+    /// close the connection.
     fn retire(&mut self, _now: Time) -> bool {
         false
     }
@@ -165,7 +166,7 @@ pub(crate) trait Protocol {
         false
     }
 
-    /// Delivers compressed messages until `budget`, in bytes, is used up.
+    /// Decompresses waiting messages and delivers them as events, until `budget`, in bytes, is used up.
     fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
 
     /// Makes all possible progress without blocking.
@@ -190,7 +191,7 @@ struct Buffers {
 pub(crate) struct Pipe(Rc<RefCell<Buffers>>);
 
 impl Pipe {
-    /// Calls `append` with the input buffer, to which it adds the received bytes.
+    /// Passes the input buffer to `append`, which adds the received bytes.
     pub fn receive(&self, append: impl FnOnce(&mut BytesMut)) {
         let buffers = &mut *self.0.borrow_mut();
         append(&mut buffers.input);

@@ -50,7 +50,8 @@ pub fn process_processor_time() -> Span {
 }
 
 /// Wall-clock time in nanoseconds since 1970. It can jump backwards, so leases and timeouts do not use it. It serves as
-/// the time of day, for example in stamps, in backups, and for the first revision of a restored cluster.
+/// the time of day, for example in the timestamps of changes and backups, and for the first revision of a restored
+/// cluster.
 pub fn unix_ns() -> u64 {
     read_ns(ClockId::Realtime)
 }

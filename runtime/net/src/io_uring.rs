@@ -1,13 +1,13 @@
-//! io_uring batches: sends or receives on many connections with one system call.
+//! Uses io_uring to perform a batch of transfers (sends or receives) on many connections with one system call.
 //!
 //! If every client has its own connection, most of a member's work for a request is system calls: one to receive the
 //! request and one to send the answer. `io_uring` accepts a list of transfers in one call. Ios uses io_uring for
-//! nothing else: the poll determines which connections are ready, no transfer waits for data, and all of them are
-//! finished when the call returns.
+//! nothing else. Ordinary polling still determines which connections are ready. No transfer waits for data, so all
+//! transfers are finished when the call returns.
 //!
-//! Batches need Linux 6.1 or later, and many containers forbid io_uring. So batches are optional: after a batch, each
-//! connection still runs its ordinary read or write code. That code first handles the result of the batched transfer,
-//! if any.
+//! Batches need Linux 6.1 or later, and many containers forbid io_uring. So a batch may do nothing. After a batch, each
+//! connection therefore still runs its ordinary read or write code. That code first handles the result of the batched
+//! transfer, if any.
 
 #![expect(unsafe_code, reason = "the kernel gets pointers to buffers and uses them until it reports completion")]
 
@@ -31,7 +31,7 @@ const RECEIVE_MAX: usize = 17 * 64;
 /// twice, or received out of order.
 #[derive(Debug)]
 pub struct IoBatch {
-    /// With fewer transfers than this the batch does nothing, and ordinary calls do the work.
+    /// With fewer transfers than this, the batch does nothing, and ordinary system calls do the work.
     transfers_min: usize,
     /// The transfers of the current batch.
     transfers: Vec<Entry>,
@@ -218,8 +218,9 @@ mod tests {
         let mut batch = IoBatch::with_min(BATCH_MIN);
         let mut pairs: Vec<_> = (0..COUNT).map(|_| UnixStream::pair().unwrap()).collect();
         let pieces: Vec<Vec<u8>> = (0..COUNT).map(|index| vec![index as u8; 1 + index * 9]).collect();
+        // Nothing is sent on the pair at `silent`.
         let (silent, broken) = (3, 5);
-        // Replace the second socket with one whose peer is closed. Then neither socket of this pair has a peer.
+        // In the pair at `broken`, replace the second socket with one whose peer is closed. Then neither has a peer.
         pairs[broken].1 = UnixStream::pair().unwrap().0;
         let sends = pairs.iter().zip(&pieces).enumerate().map(|(index, ((socket, _), piece))| {
             socket.set_nonblocking(true).unwrap();

@@ -1,8 +1,8 @@
 //! The connection layer of Ios: the sockets that carry links between members, the native client protocol, HTTP and
 //! gRPC.
 //!
-//! A [`Listener`] accepts connections. Each is a [`Pipe`]: a non-blocking socket with a send queue, and with TLS if the
-//! feature `tls` is on. There is no thread and no async runtime; the owner polls with `mio`.
+//! A [`Listener`] accepts connections. Each is a [`Pipe`]: a non-blocking socket with a send queue. The feature `tls`
+//! adds support for TLS. Pipes need no thread and no async runtime; their owner polls them with `mio`.
 //!
 //! ```
 //! use iosdb_net::{Listener, clock::Clock};
@@ -20,7 +20,7 @@
 //! assert_eq!(client.peek(&mut [0; 8])?, 5);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-//! [`Stream`] decodes the frames on a pipe, and [`IoBatch`] serves many pipes with one system call.
+//! [`Stream`] decodes the frames on a pipe, and [`IoBatch`] reads or writes many pipes with one system call.
 
 pub mod clock;
 #[cfg_attr(

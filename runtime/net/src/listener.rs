@@ -27,7 +27,7 @@ const BACKLOG: i32 = 1024;
 const ACCEPT_BACKOFF: Span = Span::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
-const ACCEPTS_PER_TURN: usize = 16;
+const ACCEPTS_PER_ITERATION: usize = 16;
 
 /// Why a socket cannot listen.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub struct BoundSocket {
 }
 
 impl BoundSocket {
-    /// Starts to accept connections. Logs `security_warning` as a warning unless the address is a loopback address.
+    /// Starts to accept connections. Logs `security_warning`, unless the socket is bound to a loopback address.
     pub fn listen(self, security_warning: Option<&str>) -> Result<Listener, ListenError> {
         let Self { socket, address, kind } = self;
         if let Some(security_warning) = security_warning.filter(|_| !address.ip().is_loopback()) {
@@ -107,8 +107,9 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a socket to `name`, a `host:port`. `kind` says who the socket is for, in errors and logs. Waits while the
-    /// name cannot be resolved, or resolves to an address that this machine does not have.
+    /// Binds a socket to `name`, which has the form `host:port`. `kind` says who the socket is for, and appears in
+    /// errors and logs. Waits as long as the name cannot be resolved, or resolves to an address that this machine does
+    /// not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
         let (mut clock, mut log_limiter) = (Clock::default(), LogLimiter::default());
@@ -162,7 +163,7 @@ impl Listener {
     /// Accepts waiting connections, but only a few per call.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
-        for _ in 0..ACCEPTS_PER_TURN {
+        for _ in 0..ACCEPTS_PER_ITERATION {
             if self.next_accept_at.is_none_or(|at| at > now) {
                 break;
             }
@@ -238,11 +239,11 @@ mod tests {
     fn an_iteration_accepts_a_limited_number_of_connections() {
         let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
-        let clients: Vec<_> = (0..ACCEPTS_PER_TURN + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let clients: Vec<_> = (0..ACCEPTS_PER_ITERATION + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
         let first = listener.accept(Time(1));
         assert_eq!(
             (first.len(), listener.deadline()),
-            (ACCEPTS_PER_TURN, Some(Time::ZERO)),
+            (ACCEPTS_PER_ITERATION, Some(Time::ZERO)),
             "the remaining connections are due at once"
         );
         assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));

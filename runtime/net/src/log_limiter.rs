@@ -1,8 +1,8 @@
 //! A rate limit for log lines about events that may happen thousands of times a second, such as refused connections.
 //!
 //! All events of an initial burst are logged. After that, one event is logged per interval, and the interval doubles
-//! up to an hour. Each line says how many events were suppressed before it. After [`RESET_AFTER`] without an event the
-//! limit resets.
+//! up to an hour. Each line says how many events were suppressed before it. The limiter starts over once no
+//! event has happened for [`RESET_AFTER`].
 
 use iosdb_core::{Span, Time};
 
@@ -26,8 +26,8 @@ pub struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// A limiter that logs the first `burst` events without any limit. This is for events that differ from each other,
-    /// such as the steps of an election.
+    /// A limiter that logs the first `burst` events without any limit. Use it if each event of a series carries
+    /// different information, as the steps of an election do.
     pub fn with_burst(burst: u32) -> Self {
         Self { burst, ..Self::default() }
     }

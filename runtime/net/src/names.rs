@@ -1,5 +1,5 @@
-//! Name resolution, repeated for every attempt to connect: an orchestrator may give a moved member a new address, while
-//! its name stays the same.
+//! Resolves host names. A name is resolved again for every attempt to connect, because an orchestrator that moves a
+//! member may give it a new address under the same name.
 //!
 //! Resolving may take minutes if no name server answers. So every lookup has a thread of its own, and delays only the
 //! connections that need that name.
@@ -115,7 +115,8 @@ impl<K: PartialEq> Resolver<K> {
         self.waiting.values_mut().for_each(|waiting| waiting.retain(|other| other != requester));
     }
 
-    /// The next finished lookup: the name, its requesters, and one or more addresses or the error.
+    /// The next finished lookup: the name, its requesters, and the result. A successful result has at least one
+    /// address.
     pub fn next_result(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
         if self.waiting.is_empty() {
             return None;

@@ -1,4 +1,5 @@
-//! Replaces `io_uring.rs` everywhere but on Linux for x86-64 and AArch64. Ordinary system calls serve every connection.
+//! Stands in for `io_uring.rs`, which is used only on Linux for x86-64 and AArch64. This version batches nothing, so
+//! every connection uses ordinary system calls.
 
 use std::{io, os::fd::BorrowedFd};
 

@@ -1,5 +1,5 @@
-//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they are sent
-//! with few system calls.
+//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces of data are coalesced, so that they
+//! are sent with few system calls. A *batched* read or write is one that io_uring performs for many sockets at once.
 //!
 //! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call returns
 //! `WouldBlock`. A read that does not fill its buffer also clears `is_readable`.
@@ -25,9 +25,9 @@ const IOVECS_MAX: usize = 64;
 const COALESCE_MAX: usize = 1 << 10;
 /// Once all data is sent, the buffer for small pieces is freed if its capacity exceeds this.
 const RETAINED_MAX: usize = 8 << 10;
-/// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
+/// Maximum bytes read from one connection in one loop iteration, so that a busy connection cannot starve others.
 const READ_PER_TURN_MAX: usize = 256 << 10;
-/// The first byte of a TLS handshake. No other protocol at these ports begins with it.
+/// The first byte of a TLS handshake. No other protocol on the ports of Ios begins with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A connection. Its owner reads and writes plaintext, with or without TLS.
@@ -89,7 +89,8 @@ impl Pipe {
         }
     }
 
-    /// Turns on TLS. Call it before anything is read or queued. The handshake needs a flush after each read.
+    /// Turns on TLS. Call it before anything is read or queued. During the handshake, the owner must call
+    /// [`Pipe::flush`] after each read.
     pub fn with_tls(self, session: Session) -> Self {
         Self { tls: Some(Box::new(session)), ..self }
     }
@@ -195,7 +196,8 @@ impl Pipe {
         match result {
             Ok(0) => return Err(PipeError::Closed),
             Ok(length) => {
-                // A short read has drained the socket. New data, or the end of the stream, will cause another event.
+                // A short read has drained the socket, and new data will cause another event. But if the end of the
+                // stream was already reported, no event follows, so the socket stays readable until a read returns 0.
                 self.is_readable = self.has_ended || length == capacity;
                 return Ok(Some(length));
             }
@@ -211,7 +213,9 @@ impl Pipe {
         self.is_readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `consume`, until about `budget` bytes are read, and reduces `budget` accordingly.
+    /// Passes available data to `consume`, and subtracts the number of bytes read from `budget`. Stops after about
+    /// `budget` or `READ_PER_TURN_MAX` bytes, whichever is less.
+    ///
     /// The data in `batched`, which an io_uring batch has already read, is passed first. Further reads use `scratch`.
     pub fn read_with_budget<E: From<PipeError>>(
         &mut self,
@@ -247,7 +251,8 @@ impl Pipe {
             self.tls = None;
         }
         let Some(tls) = &mut self.tls else { return consume(bytes) };
-        // The client disconnected while its ClientHello was queued. Skip the handshake, which would only delay others.
+        // If the client has disconnected while its ClientHello waited to be read, skip the handshake, which would only
+        // delay other connections.
         if self.has_ended && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
             return Err(PipeError::Closed.into());
         }
@@ -261,7 +266,8 @@ impl Pipe {
         result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
     }
 
-    /// Moves the output of TLS to the send queue. A batched write takes only bytes that are in this queue.
+    /// Moves encrypted bytes from the TLS session to the send queue. Call this before a batched write, which sends only
+    /// bytes from that queue.
     pub fn queue_encrypted(&mut self) {
         if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
             self.queued_bytes += output.len();

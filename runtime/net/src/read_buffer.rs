@@ -6,8 +6,8 @@ use iosdb_core::wire::SmallPayloads;
 const SCRATCH_BYTES: usize = 64 << 10;
 
 /// The buffers with which a single thread reads its connections, one after another. Every read goes into `scratch`.
-/// From there, short payloads are copied to `payloads`, and long ones get memory of their own. One buffer for all
-/// connections stays in the processor's cache; a buffer for each connection would not.
+/// From there, short payloads are copied to `payloads`, and long ones get memory of their own. The buffer is shared
+/// because a single buffer stays in the processor's cache, whereas separate buffers for all connections would not.
 #[derive(Debug)]
 pub struct ReadBuffer {
     pub scratch: Vec<u8>,

@@ -12,7 +12,8 @@ use iosdb_core::{
 use mio::net::TcpStream;
 use std::{fmt, io};
 
-/// While a request or a response crosses a slow connection, the client is told at this interval that data is moving.
+/// The interval at which a client is told that a slow request or response is still being transferred, so that the
+/// client does not time out.
 pub const PROGRESS_INTERVAL: Span = Span::millis(200);
 
 /// A connection and the decoder for its incoming frames.
@@ -62,7 +63,7 @@ impl<M: Framed> Stream<M> {
         &self.pipe
     }
 
-    /// The socket, to register it with a poll.
+    /// Returns the socket, so that the caller can register it with a `mio::Poll`.
     pub fn socket(&mut self) -> &mut TcpStream {
         self.pipe.socket()
     }
@@ -86,8 +87,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `consume`. Stops reading at the byte limit for one connection in one loop
-    /// iteration. `batched` is the data that an io_uring batch has read.
+    /// Passes each received message to `consume`. Stops after the number of bytes that one connection may read per
+    /// iteration of the event loop. `batched` is the data that an io_uring batch has already read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,

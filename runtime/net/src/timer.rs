@@ -1,10 +1,11 @@
-//! A timer that ends a poll at a deadline with more precision than the poll's own timeout (`timerfd` on Linux).
+//! A timer (`timerfd` on Linux) that ends a poll at a deadline, more precisely than the poll's own timeout can.
 //!
 //! The poll's own timeout has two drawbacks:
-//! - It is rounded up to whole milliseconds. A millisecond exceeds a request's latency and the adaptive batching delay.
+//! - It is rounded up to whole milliseconds. Both a request's latency and the adaptive batching delay are shorter than
+//!   a millisecond.
 //! - The kernel sets a timer for every wait, and nearly always has to cancel it because an event comes first.
 //!
-//! This timer instead stays set across waits until it fires. So if the deadline has moved later meanwhile, the timer
+//! This timer instead stays set across waits until it fires. So if the deadline is postponed in the meantime, the timer
 //! fires too early, and is then set again for the next wait.
 
 use crate::clock::until;
@@ -107,7 +108,7 @@ mod tests {
         assert_eq!(timer.timeout(now, Some(now)), Some(Duration::ZERO));
     }
 
-    /// The test uses the shortest of twenty waits, because a busy machine is late now and then.
+    /// The test uses the shortest of twenty waits, because a busy machine sometimes wakes the thread late.
     #[test]
     #[cfg(target_os = "linux")]
     fn the_timer_fires_within_a_millisecond_and_can_be_reused() {
@@ -134,7 +135,7 @@ mod tests {
             assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, expected));
         }
         poll.poll(&mut events, None).unwrap();
-        assert!(!events.is_empty(), "the timer fires before the last deadline");
+        assert!(!events.is_empty(), "the timer fires at `soon`, although the last deadline was `later`");
         // After firing, the timer is set again, even though `now` is still before the old deadline.
         timer.fired();
         assert_eq!((timer.timeout(now, Some(later)), timer.fires_at), (None, later));

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 const SCAN_INTERVAL: Span = Span::secs(1);
 /// Maximum number of checks in one loop iteration. The limit keeps an iteration short: after a certificate reload, all
 /// TLS connections need a check, and each check verifies a signature.
-const CHECKS_PER_TURN: usize = 16;
+const CHECKS_PER_ITERATION: usize = 16;
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {
@@ -44,7 +44,7 @@ impl Clients {
                 checks.to_recheck.extend(tls.needs_check(unix_seconds).then_some(id));
             }
         }
-        for id in checks.to_recheck.split_off(checks.to_recheck.len().saturating_sub(CHECKS_PER_TURN)) {
+        for id in checks.to_recheck.split_off(checks.to_recheck.len().saturating_sub(CHECKS_PER_ITERATION)) {
             let Some(connection) = self.table.get_mut(id) else { continue };
             let Some(Err(why)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
             if let Some(suppressed) = self.handshake_log.record(now) {

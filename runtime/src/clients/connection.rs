@@ -43,7 +43,7 @@ pub(super) struct Connection {
     pub(super) caller: Caller,
     /// Which requests are allowed at the listener that accepted the connection.
     pub(super) listener_scope: Scope,
-    /// The connection was accepted although the connection limit was reached.
+    /// The connection was accepted although the connection limit, or its listener's share of that limit, was reached.
     pub(super) is_surplus: bool,
     /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See [`iosdb_gateway::Gateway::is_identified`].
     pub(super) has_http_head: bool,
@@ -59,7 +59,7 @@ pub(super) struct Connection {
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
     /// The first number is the bytes charged to the memory budget for this connection. The second is how many of those
-    /// bytes also count toward the memory limit for unidentified connections.
+    /// bytes also count toward the memory limit for connections that have sent no complete request yet.
     pub(super) charged_bytes: (usize, usize),
 }
 
@@ -92,8 +92,9 @@ impl Connection {
         };
         let tls = self.pipe.tls();
         if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
-            let invalid =
-                |error| PipeError::Tls(format!("the common name in its certificate is an invalid user name: {error}"));
+            let invalid = |error| {
+                PipeError::Tls(format!("the common name in the client's certificate is not a valid user name: {error}"))
+            };
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }
         let is_native = tls.and_then(|tls| tls.alpn()).map_or(first_bytes[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
@@ -109,7 +110,7 @@ impl Connection {
     }
 
     /// Whether the connection may carry a password. This is false only for a remote connection to the `metrics`
-    /// address. All other ports use TLS or loopback, or the operator has opted in to plaintext with
+    /// address. Every other listener uses TLS or a loopback address, unless the operator has allowed plaintext with
     /// [`ServerConfig::insecure`](crate::ServerConfig::insecure).
     pub(super) fn is_confidential(&self) -> bool {
         self.listener_scope != Scope::Monitoring || self.is_loopback()

@@ -32,7 +32,7 @@ impl Deadlines {
         self.by_time.first().map(|(at, _)| *at)
     }
 
-    /// A connection whose deadline has passed. It is returned again until its deadline changes.
+    /// A connection whose deadline has passed. Later calls return the same connection until its deadline changes.
     pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
         self.by_time.first().filter(|(at, _)| *at <= now).map(|(_, connection)| *connection)
     }

@@ -6,7 +6,7 @@
 //!                                                                       +--> router -+
 //! ```
 //! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
-//! methods in this file are the interface for the event loop, and exchange only [seam](crate::seam) types with it.
+//! methods in this file are the interface for the event loop, and exchange only types of [`crate::seam`] with it.
 //!
 //! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
 //! connections it accepts or closes, how many TLS handshakes it advances, and how much it [reads](receive).
@@ -52,8 +52,8 @@ use mio::{Events, Poll, event::Event};
 use std::{collections::VecDeque, io, time::Duration};
 use table::Table;
 
-/// Number of failed handshakes that are logged before rate limiting begins. Several are logged, because they might come
-/// from different clients.
+/// Number of failed handshakes that are logged before rate limiting begins. The number is above one, because the
+/// failures might come from different clients.
 const HANDSHAKE_LOG_BURST: u32 = 10;
 /// How long to keep flushing responses after the node has stopped.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
@@ -70,11 +70,11 @@ pub(crate) struct ClientMetrics {
 
 impl ClientMetrics {
     pub(crate) fn new(metrics: &Registry) -> Self {
-        let help = "Idle HTTP and gRPC connections, and silent ones, that were closed to admit new connections";
+        let help = "Connections closed to admit new ones, because they were idle or their IP address had the most";
         let evictions = metrics.counter("ios_client_connections_evicted_total", help);
-        let help = "Connections of clients without TLS, apart from those at the `metrics` address";
+        let help = "Client connections that do not use TLS, apart from those to the `metrics` address";
         let plaintext_connections = metrics.counter("ios_client_plaintext_connections_total", help);
-        let help = "Failed TLS handshakes. The log has the client and the reason";
+        let help = "Failed TLS handshakes. The log shows the client's address and the reason";
         let handshake_failures = metrics.counter("ios_tls_handshake_failures_total", help);
         Self { evictions, handshake_failures, plaintext_connections }
     }
@@ -106,12 +106,13 @@ pub(crate) struct Clients {
     plaintext_connections: Counter,
     handshake_failures: Counter,
     handshake_log: LogLimiter,
+    /// Limits the log lines about connections that were closed before they sent a request.
     unidentified_log: LogLimiter,
     error_log: LogLimiter,
 }
 
 impl Clients {
-    /// Creates the client side, without listeners, for a node that is not open yet.
+    /// Creates the client-facing side, without listeners, for a node that has not read its state from disk yet.
     pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: ClientMetrics) -> Self {
         Self {
             listeners: Vec::new(),
@@ -138,7 +139,7 @@ impl Clients {
         }
     }
 
-    /// With `root_on_loopback`, a native client on this machine is `root` unless it logs in.
+    /// With `root_on_loopback`, a client of the native protocol on this machine acts as `root` unless it logs in.
     pub(crate) fn with_root_on_loopback(self, root_on_loopback: bool) -> Self {
         Self { root_on_loopback, ..self }
     }
@@ -150,7 +151,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Records that the node is open, and starts passing requests to it.
+    /// Records that the node has read its state from disk, and starts passing requests to the node.
     pub(crate) fn open(&mut self) {
         self.is_open = true;
     }
@@ -186,8 +187,8 @@ impl Clients {
         }
     }
 
-    /// When the next loop iteration is due even without an event. This ignores requests that wait for diagnostics, so
-    /// check [`Clients::needs_diagnostics`] as well.
+    /// The time at which the next loop iteration is due, even without an event. Requests that wait for the node's
+    /// diagnostics are not considered, so check [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
@@ -284,8 +285,8 @@ impl Clients {
         }
     }
 
-    /// The node has stopped: ends all HTTP and gRPC requests, and sends the last responses for at most
-    /// [`SHUTDOWN_TIMEOUT`].
+    /// Called when the node has stopped. Ends all HTTP and gRPC requests, and spends at most [`SHUTDOWN_TIMEOUT`] on
+    /// sending the last responses.
     pub(crate) fn stop(&mut self, poll: &mut Poll, clock: &mut Clock) {
         let (deadline, mut events) = (clock.now() + SHUTDOWN_TIMEOUT, Events::with_capacity(EVENTS_PER_POLL));
         self.router.stop(&mut self.gateway);
@@ -388,8 +389,8 @@ impl Clients {
     }
 }
 
-/// Adds an input for the node. A `FlowControl` goes before all queued requests, so that the node stops answering them
-/// at once. It goes after earlier `FlowControl` inputs, to keep those in order.
+/// Adds an input for the node. A `FlowControl` input goes before all queued requests, so that it takes effect before
+/// the node answers those requests. `FlowControl` inputs keep their order among themselves.
 fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     let is_flow_control = |input: &Input| matches!(input, Input::FlowControl { .. });
     if is_flow_control(&input) {

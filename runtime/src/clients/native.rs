@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 /// Maximum number of handshakes (`Members` requests) queued behind a connection's login. Each session on the connection
 /// sends one.
 const HANDSHAKES_MAX: usize = 4096;
-/// Maximum number of sessions that are listed for a connection. Most have one.
+/// Maximum number of sessions that are listed for a connection. Most connections have only one session.
 const LISTED_SESSIONS_MAX: usize = 8;
 
 /// Which requests reach the node.
@@ -28,7 +28,7 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
-    /// A complete request has been admitted under `Admission::All`.
+    /// The connection is known to come from a real client: a complete request has been admitted under `Admission::All`.
     pub(super) is_identified: bool,
     /// The node has received a request on this connection, and so must be told when it closes.
     pub(super) is_known_to_node: bool,
@@ -38,10 +38,10 @@ pub(super) struct Native {
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
-    /// The credentials from the connection's login request, until the gateway takes them.
+    /// The credentials from the connection's login request, until they are passed to the gateway for verification.
     pub(super) credentials: Option<Box<Credentials>>,
     /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
-    /// until they are answered.
+    /// until these requests are answered. `None` if no login is being verified.
     handshakes: Option<Vec<u64>>,
     /// The sessions that the connection has used and not closed, up to [`LISTED_SESSIONS_MAX`].
     pub(super) sessions: Vec<SessionId>,
@@ -143,9 +143,9 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. An inquiry about a pending request counts too, because it must not be
-/// refused. The refusal would carry the key of the pending request. So the client would wrongly conclude that a later
-/// attempt of that request was refused.
+/// Whether a request only asks for status. An inquiry about a pending request counts too, because an inquiry must not
+/// be refused: its refusal would carry the `RequestKey` of the pending request. The client would then wrongly conclude
+/// that a later attempt of the pending request was refused.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,

@@ -22,7 +22,8 @@ const DEADLINES_PER_TURN: usize = 64;
 /// Maximum number of TLS handshake steps per loop iteration. Each creates or verifies a signature. After a restart all
 /// clients connect at once, and without a limit the member would miss heartbeats.
 const HANDSHAKES_PER_TURN: usize = 4;
-/// The cost of one handshake step in the fair queue. It is so large that an address gets only one step per round.
+/// The cost of one handshake step in the fair queue. The cost is so large that each IP address gets only one step in a
+/// round-robin pass over the queue.
 const HANDSHAKE_COST_BYTES: usize = 4 << 10;
 
 impl Clients {
@@ -111,8 +112,8 @@ impl Clients {
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
-    /// Makes a surplus connection an ordinary one, if the table has room or can close another connection to make
-    /// room. Returns whether the connection was promoted.
+    /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
+    /// room or can close another connection to make room. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
         if let Some((other, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
             self.close(now, other, why, inputs);
@@ -124,8 +125,8 @@ impl Clients {
         is_promoted
     }
 
-    /// Reads from one connection. `batch_index` is its position in the last io_uring batch, if any. An error is the
-    /// reason to close the connection.
+    /// Reads from one connection. `batch_index` is its position in the last io_uring batch, if any. On an error, the
+    /// caller must close the connection; the error's text is the reason.
     fn read(
         &mut self,
         now: Time,

@@ -78,24 +78,24 @@ impl Clients {
         unsent.clear();
         self.unsent = unsent;
         for id in self.table.evictions_for_memory(&mut self.gateway) {
-            self.close(now, id, "the memory for clients is used up, and this one holds the most", inputs);
+            self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
         }
     }
 
-    /// Sends on one connection. `batched` is the result of a batched write. A returned error is the reason to close the
-    /// connection.
+    /// Sends on one connection. If the caller has already written to the socket, as part of a batch of writes to many
+    /// sockets, `batched_result` is the result of that write. A returned error is the reason to close the connection.
     fn send(
         &mut self,
         now: Time,
         id: ConnectionId,
-        mut batched: Option<io::Result<usize>>,
+        mut batched_result: Option<io::Result<usize>>,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_in_send_queue = false;
         loop {
             let queued = connection.pipe.queued();
-            connection.pipe.flush(batched.take()).map_err(|error| error.to_string())?;
+            connection.pipe.flush(batched_result.take()).map_err(|error| error.to_string())?;
             if connection.pipe.queued() < queued {
                 connection.active_at = now;
             }
@@ -109,14 +109,14 @@ impl Clients {
             Protocol::Native(native) => native.report_backpressure(id, has_backpressure, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
-                // While reading is paused, no read detects that the client has disconnected, and the client's call may
-                // never finish. So check for the disconnect here.
+                // Normally a read detects that the client has disconnected. While reading is paused, that cannot
+                // happen, and the client's call may never finish. So check for the disconnect here.
                 if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }
             }
             Protocol::Closing { .. } if is_drained && connection.is_at_eof => {
-                return Err("both sides have closed it".to_owned());
+                return Err("both sides have closed the connection".to_owned());
             }
             Protocol::Closing { is_shut_down } if is_drained && !*is_shut_down => {
                 *is_shut_down = true;

@@ -1,12 +1,12 @@
 //! The table of client connections, with the limits on their number, time and memory. It covers every listener and
 //! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
-//! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
-//! native protocol. Failing that, the new connection replaces a connection from the IP address that has the most, if
-//! that address has more than twice as many as the newcomer's address. Until the newcomer has completed its TLS
-//! handshake, this second rule evicts only unidentified connections (see *Time*). If no connection can be replaced, the
-//! new connection is *surplus*, and is closed soon. Until then it may ask for status, health and metrics; its other
-//! requests are refused as overloaded. So probes and operators are answered under any load.
+//! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle connection that does not speak the
+//! native protocol. If there is none, the new connection replaces one from the IP address with the most connections,
+//! provided that this address has more than twice as many as the new connection's address. Until the new connection has
+//! completed its TLS handshake, this second rule evicts only unidentified connections (see *Time*). If no connection
+//! can be replaced, the new connection is *surplus*, and is closed soon. Until then it may ask for status, health and
+//! metrics; its other requests are refused as overloaded. So probes and operators are answered under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
 //! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
@@ -42,7 +42,7 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of connections above the limit. When another arrives, the oldest of them is closed.
+/// Maximum number of surplus connections. When another arrives, the oldest of them is closed.
 pub(crate) const SURPLUS_MAX: usize = 64;
 /// The `metrics` address gets an eighth of the connection limit, capped at this number.
 const MONITORING_MAX: usize = 64;
@@ -165,9 +165,9 @@ pub(super) struct Table {
     /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
     /// request extends the timeout.
     deadlines: Deadlines,
-    /// This field and `unidentified_memory` are the sums, over all connections, of the two numbers in
-    /// [`Connection::charged_bytes`].
+    /// The bytes that all connections hold together, as recorded in [`Connection::charged_bytes`].
     memory: usize,
+    /// The part of `memory` that unidentified connections hold.
     unidentified_memory: usize,
     refusals: Refusals,
     refusal_log: LogLimiter,
@@ -232,16 +232,16 @@ impl Table {
         if self.has_room() && self.is_below_share(scope) {
             return None;
         }
-        self.pick_to_evict(now, scope, gateway).or_else(|| self.pick_from_flood(&new.pipe, new.address, scope)).or_else(
-            || {
+        self.pick_idle_to_evict(now, scope, gateway)
+            .or_else(|| self.pick_from_busiest_host(&new.pipe, new.address, scope))
+            .or_else(|| {
                 let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
                 Some((*oldest, "it is the oldest connection above the limit"))
-            },
-        )
+            })
     }
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
-    fn pick_to_evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+    fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_room() || !self.is_below_share(scope) {
             return None;
         }
@@ -256,7 +256,7 @@ impl Table {
 
     /// Picks the least recently active connection of the IP address that has the most connections, so that one host
     /// cannot lock out all others.
-    fn pick_from_flood(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
+    fn pick_from_busiest_host(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
         let newcomer_count = self.by_address.of(tenant_of(address));
         let (busiest_host, _) =
             self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (newcomer_count + 1))?;
@@ -277,8 +277,8 @@ impl Table {
             || self.monitoring_count < (self.limits.connections / MONITORING_DIVISOR).clamp(1, MONITORING_MAX)
     }
 
-    /// Finds the connection that has been idle longest. A native connection is never evicted: it might be silent
-    /// because it waits for a watch event or a lock.
+    /// Finds the connection that has been idle longest. A connection that speaks the native protocol never counts as
+    /// idle, because its client might be silently waiting for a watch event or a lock.
     fn find_longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
@@ -325,7 +325,7 @@ impl Table {
         self.connections.insert(connection);
     }
 
-    /// Returns a connection to close, so that [`Table::promote`] succeeds for `id`.
+    /// Returns the connection, if any, that must be closed so that [`Table::promote`] succeeds for `id`.
     pub(super) fn make_room_to_promote(
         &mut self,
         now: Time,
@@ -335,9 +335,9 @@ impl Table {
         let surplus = self
             .get(id)
             .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
-        self.pick_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
+        self.pick_idle_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
             let surplus = self.get(id).filter(|it| !self.has_room() && !it.pipe.is_handshaking())?;
-            self.pick_from_flood(&surplus.pipe, surplus.address, surplus.listener_scope)
+            self.pick_from_busiest_host(&surplus.pipe, surplus.address, surplus.listener_scope)
         })
     }
 
@@ -401,7 +401,7 @@ impl Table {
             Protocol::Native(_) if idle_limit == Span::ZERO => None,
             Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
-            Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response is sent"),
+            Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),
             _ => gateway.deadline_of(id).map(|at| (at, "it was idle, or its request took too long")),
         }
     }

@@ -35,19 +35,21 @@ use std::{
 
 /// Maximum number of workers.
 pub const THREADS_MAX: usize = 32;
-/// In the connection ids that the node sees, these bits hold the 1-based worker number. They are zero inside a worker.
 const WORKER_SHIFT: u32 = 56;
+/// In the connection ids that the node sees, these bits hold the 1-based worker number. They are zero inside a worker.
 const WORKER_MASK: u64 = 0x7f << WORKER_SHIFT;
 /// Capacity of a mailbox in bytes, per direction.
 const MAILBOX_BYTES_MAX: usize = 1 << 20;
 /// Bytes counted for each input, besides its payload.
-const INPUT_BYTES: usize = 128;
+const INPUT_OVERHEAD_BYTES: usize = 128;
 /// How often a blocked thread wakes up to run its timers, or to check that the other thread is alive.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a worker publishes its metrics while it is active.
 const METRICS_INTERVAL: Span = Span::millis(100);
 
+/// A message from the event loop to a worker.
 enum Order {
+    /// Serve this newly accepted connection.
     Adopt(Box<Accepted>),
     Reply(ConnectionId, ClientResponse),
     Close(ConnectionId),
@@ -66,9 +68,11 @@ struct Mailbox {
     usage: ClientUsage,
 }
 
+/// The state that the event loop shares with one worker.
 struct Link {
     mailbox: Mutex<Mailbox>,
     changed: Condvar,
+    /// Wakes the worker.
     waker: Waker,
 }
 
@@ -93,8 +97,9 @@ impl Link {
 struct Handle {
     link: Arc<Link>,
     thread: Option<JoinHandle<()>>,
-    /// The orders of this loop iteration, and the bytes of their responses.
+    /// The orders for the worker that were collected in this loop iteration.
     orders: Vec<Order>,
+    /// The total payload size, in bytes, of the responses that the [`Order::Reply`] entries in `orders` carry.
     response_bytes: usize,
     /// Number of connections assigned to the worker, including any still in its mailbox.
     connections: u64,
@@ -112,7 +117,8 @@ impl Handle {
 /// All workers of a member. There may be none.
 pub(crate) struct Workers {
     handles: Vec<Handle>,
-    /// The latest member status. Published before responses, so it is never older than a response that a worker sees.
+    /// The latest member status. The event loop publishes it before it passes on responses, so the status is never
+    /// older than a response that a worker sees.
     status: Arc<Mutex<MemberStatus>>,
 }
 
@@ -155,7 +161,7 @@ impl Workers {
         self.handles.is_empty()
     }
 
-    /// Whether a connection of the node belongs to a worker.
+    /// Whether a worker, and not the event loop, serves this connection.
     pub(crate) fn owns(connection: ConnectionId) -> bool {
         connection.0 & WORKER_MASK != 0
     }
@@ -205,8 +211,8 @@ impl Workers {
         needs_diagnostics
     }
 
-    /// Answers the workers that wait for diagnostics. First publishes the metrics of `local`, the event loop's own
-    /// client side, so that the HTTP pages which the workers serve include them.
+    /// Answers the workers that wait for diagnostics. First publishes the metrics of `local`, the connections that the
+    /// event loop serves itself, so that the workers' HTTP pages include those metrics.
     pub(crate) fn send_diagnostics(&mut self, local: &Clients, diagnostics: &Diagnostics) {
         local.publish_metrics();
         for handle in &mut self.handles {
@@ -277,6 +283,7 @@ struct Worker {
     clock: Clock,
     link: Arc<Link>,
     status: Arc<Mutex<MemberStatus>>,
+    /// Wakes the event loop.
     event_loop: Arc<Waker>,
     inputs: VecDeque<Input>,
     /// Diagnostics were requested, and have not arrived yet.
@@ -316,7 +323,8 @@ impl Worker {
         }
     }
 
-    /// Returns the orders, the bytes of their responses, and whether the mailbox has room for inputs.
+    /// Takes the orders from the mailbox. Also returns the total payload size of the responses that these orders carry,
+    /// and whether the mailbox has room for inputs.
     fn take_orders(&self) -> (Vec<Order>, usize, bool) {
         let mut mailbox = lock(&self.link.mailbox);
         if mailbox.input_bytes >= MAILBOX_BYTES_MAX && mailbox.orders.is_empty() {
@@ -364,7 +372,7 @@ impl Worker {
                 other => unreachable!("a client side does not produce {other:?}"),
             };
             connection.0 |= self.tag;
-            mailbox.input_bytes += INPUT_BYTES + payload_bytes;
+            mailbox.input_bytes += INPUT_OVERHEAD_BYTES + payload_bytes;
             mailbox.inputs.push_back(input);
         }
         let adoptions = mailbox.orders.iter().filter(|order| matches!(order, Order::Adopt(_))).count();

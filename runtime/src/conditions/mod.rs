@@ -1,5 +1,5 @@
-//! The conditions that a member reports to operators. An error means that the member refuses requests or cannot serve.
-//! A warning announces such a problem in advance.
+//! The conditions that a member reports to operators. Each condition is an error or a warning. An error means that the
+//! member refuses requests or cannot serve. A warning announces such a problem in advance.
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
 //! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
@@ -109,7 +109,7 @@ pub fn unreachable_peers(status: &Status) -> Vec<NodeId> {
     status.members.iter().filter(|peer| !status.reachable.contains(peer)).copied().collect()
 }
 
-/// Ids of members as a part of a sentence: `n1, n2`.
+/// Formats member ids for use in a sentence: `n1, n2`.
 pub fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
@@ -167,7 +167,7 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 fn backup_overdue(report: &Report) -> Option<String> {
     let (backup, now) = (report.usage.backup?, UnixTime::from_nanos(report.host.unix_ns));
     (now > backup.overdue_at?).then(|| match backup.time.is_known() {
-        true => format!("a backup is overdue: the last one has the state of {}", backup.time),
+        true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
         false => "a backup is overdue: `ios backup --follow` has not stored one yet".to_owned(),
     })
 }
@@ -229,7 +229,9 @@ fn many_elections(report: &Report) -> Option<String> {
 
 fn time_in_future(report: &Report) -> Option<String> {
     let time = report.host.future_time?;
-    Some(format!("the time of the history, {time}, lies in the future: all changes get that time until it has passed"))
+    Some(format!(
+        "the history's latest timestamp, {time}, lies in the future: until then, all changes get that timestamp"
+    ))
 }
 
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different

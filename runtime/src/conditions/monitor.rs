@@ -1,4 +1,5 @@
-//! Checks all conditions once a second, logs when they begin and end, and keeps the history that some conditions need.
+//! Checks all conditions (the problems that a member reports to operators) once a second, and logs when each begins and
+//! ends. Also keeps the history that some conditions need.
 
 use super::{ALL, Condition};
 use iosdb_core::{
@@ -21,7 +22,8 @@ pub(crate) struct Monitor {
     states: Vec<ConditionState>,
     /// The total refusal counts at the most recent checks, oldest first.
     refusals: VecDeque<Refusals>,
-    /// The applied index, and when pending writes began to wait for it to advance. `None` if no writes are pending.
+    /// The applied index, and the time since which it has not advanced although writes are pending. `None` if no writes
+    /// are pending.
     commit_wait_start: Option<(Index, Time)>,
 }
 

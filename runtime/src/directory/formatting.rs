@@ -2,10 +2,11 @@
 //!
 //! The next attempt starts from the beginning and finds whatever the previous attempt left. Three rules make that work:
 //! - Each step is idempotent.
-//! - The names of the directory and of its ancestors are durable before an identity exists. An earlier attempt
-//!   may have created a directory but not synced its parent, so the parents of existing directories are synced too.
-//! - The identity is written to a temporary file and renamed, so it appears atomically. Once it exists, the directory
-//!   counts as formatted.
+//! - The directory entries of the data directory and of its ancestors are durable before the identity file exists. An
+//!   earlier attempt may have created a directory but not synced its parent, so the parents of existing directories are
+//!   synced too.
+//! - The identity file is written under a temporary name and then renamed, so it appears atomically. Once it exists,
+//!   the directory counts as formatted.
 
 use super::{IDENTITY, LOG, SNAPSHOTS};
 use std::{

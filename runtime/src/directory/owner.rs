@@ -30,8 +30,9 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of a data directory, if this process runs as root and the owner is another user. A directory that does
-    /// not exist yet belongs to the owner of its nearest existing ancestor.
+    /// The user to whom root must hand over the files that it writes in a data directory. Returns `None` unless this
+    /// process runs as root and the directory belongs to another user. A directory that does not exist yet belongs to
+    /// the owner of its nearest existing ancestor.
     pub fn to_preserve_as_root(data: &Path) -> Option<Self> {
         if !geteuid().is_root() {
             return None;
@@ -47,7 +48,7 @@ impl Owner {
         Self { user: metadata.uid(), group: metadata.gid() }
     }
 
-    /// Whether the file system makes this user the owner of files that root creates, as NFS with `root_squash` does.
+    /// Whether files that root creates in `directory` belong to this user anyway, as on NFS with `root_squash`.
     fn owns_new_files(self, directory: &Path) -> bool {
         let path = directory.join(format!(".ios-owner-{}", std::process::id()));
         let Ok(file) = File::create_new(&path) else { return false };
@@ -62,8 +63,9 @@ impl Owner {
         }
     }
 
-    /// Does the work of [`Owner::chown_directory`]. The new owner could replace files with symbolic links meanwhile. So
-    /// this function uses directory handles, and touches only the names that a member creates.
+    /// Does the work of [`Owner::chown_directory`]. While it runs, the new owner could replace files with symbolic
+    /// links, to make root hand over other files. So this function uses directory handles, follows no links inside the
+    /// directory, and touches only the names that a member creates.
     fn change_owner(self, data: &Path) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
         let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);

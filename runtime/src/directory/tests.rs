@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const N0: NodeId = NodeId(0);
 const GENESIS_HASH: u64 = 7;
 
-fn make(path: &Path) -> Result<Directory, DirectoryError> {
+fn create_directory(path: &Path) -> Result<Directory, DirectoryError> {
     Directory::create(path, N0, GENESIS_HASH)
 }
 
@@ -41,16 +41,17 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
     let path = parent.path().join("n0");
     for reason in ["does not exist", "is empty"] {
         let message = refusal(Directory::open(&path));
-        assert!(message.contains(reason) && message.contains("refuses it with an empty directory"), "{message}");
-        drop(make(&path).unwrap());
+        assert!(message.contains(reason) && message.contains("returns with an empty directory"), "{message}");
+        drop(create_directory(&path).unwrap());
     }
-    drop(make(&path).expect("an interrupted init may be repeated"));
-    make(&path).unwrap().format(identity()).unwrap();
-    assert!(refusal(make(&path)).contains("Formatting it would destroy that"), "for a member of another cluster");
+    drop(create_directory(&path).expect("an interrupted init may be repeated"));
+    create_directory(&path).unwrap().format(identity()).unwrap();
+    let message = refusal(create_directory(&path));
+    assert!(message.contains("Formatting would destroy that data"), "formatted for another cluster");
     let lock_holder = Directory::open(&path).unwrap();
     let second = refusal(Directory::open(&path));
     assert!(second.contains(&format!("in use by another process (pid {})", std::process::id())), "{second}");
-    assert!(refusal(Directory::lock_for_removal(&path)).contains("Stop that one first: kill "));
+    assert!(refusal(Directory::lock_for_removal(&path)).contains("Stop the other process first: kill "));
     drop(lock_holder);
     drop(Directory::lock_for_removal(&path).unwrap());
     Directory::open(&path).unwrap().mark_forgetful().unwrap();
@@ -61,12 +62,12 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
 #[expect(clippy::disallowed_methods, reason = "another process holds the lock meanwhile")]
 fn opening_waits_for_the_lock_of_an_exiting_process() {
     let parent = tempfile::tempdir().unwrap();
-    let lock_holder = make(parent.path()).unwrap();
+    let lock_holder = create_directory(parent.path()).unwrap();
     let exiting_thread = thread::spawn(move || {
         thread::sleep(LOCK_TIMEOUT / 15);
         drop(lock_holder);
     });
-    make(parent.path()).unwrap();
+    create_directory(parent.path()).unwrap();
     exiting_thread.join().unwrap();
 }
 
@@ -74,13 +75,13 @@ fn opening_waits_for_the_lock_of_an_exiting_process() {
 fn foreign_directories_are_left_alone() {
     let parent = tempfile::tempdir().unwrap();
     fs::write(parent.path().join("thesis.tex"), b"precious").unwrap();
-    assert!(refusal(make(parent.path())).contains("\"thesis.tex\""));
+    assert!(refusal(create_directory(parent.path())).contains("\"thesis.tex\""));
     assert!(refusal(Directory::open(parent.path())).contains("\"thesis.tex\""));
 
     let orphan = tempfile::tempdir().unwrap();
     fs::create_dir(orphan.path().join(LOG)).unwrap();
     fs::write(orphan.path().join("log/00000001.seg"), b"").unwrap();
-    assert!(refusal(make(orphan.path())).contains("log/00000001.seg"));
+    assert!(refusal(create_directory(orphan.path())).contains("log/00000001.seg"));
 
     let file = parent.path().join("thesis.tex");
     assert!(refusal(Directory::open(&file)).contains("cannot read data directory"));
@@ -89,7 +90,7 @@ fn foreign_directories_are_left_alone() {
 #[test]
 fn files_are_listed_in_order_and_read_up_to_their_end() {
     let parent = tempfile::tempdir().unwrap();
-    let mut directory = make(&parent.path().join("n0")).unwrap();
+    let mut directory = create_directory(&parent.path().join("n0")).unwrap();
     let names = ["log/00000002.seg", "log/00000010.seg", "log/2.seg", "log/00000003.tmp", "log/000000000003.snap"];
     for name in names.into_iter().chain(["snap/000000000007.snap", "snap/00000007.seg", "identity"]) {
         fs::write(directory.path().join(name), b"0123456789").unwrap();
@@ -103,7 +104,8 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
     assert_eq!(directory.read(FileId::Segment(3), 0, 1), Err(DiskError::Io));
 }
 
-/// Does what `ios serve --init` does, then what `ios init` does, and checks that the directory opens after each.
+/// Formats the directory if it is blank, as `ios serve --init` does. Then formats it unconditionally, as `ios init`
+/// does. Checks that the directory opens after each step.
 fn init_and_open(path: &Path, case: &str) {
     let init = || server::format(path, N0, &configuration()).unwrap_or_else(|error| panic!("{case}: {error}"));
     let open = || {
@@ -137,22 +139,22 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
     for name in [TEMPORARY_IDENTITY, IDENTITY] {
         for length in [0, 1, 100, 4096, 4097, 3 * 4096, 6 * 4096 - 1] {
             let root = tempfile::tempdir().unwrap();
-            drop(make(root.path()).unwrap());
+            drop(create_directory(root.path()).unwrap());
             fs::write(root.path().join(name), &identity()[..length]).unwrap();
             init_and_open(root.path(), &format!("{length} bytes of {name}"));
             fs::write(root.path().join(name), vec![0; length]).unwrap();
             init_and_open(root.path(), &format!("{length} zeros as {name}"));
         }
     }
-    // Formatting never overwrites an identity with corrupt bytes. It overwrites a truncated identity only if no node
-    // has run in the directory.
+    // Formatting never overwrites a corrupt identity file. It overwrites a truncated identity file only if no node has
+    // run in the directory.
     let root = tempfile::tempdir().unwrap();
-    drop(make(root.path()).unwrap());
+    drop(create_directory(root.path()).unwrap());
     fs::write(root.path().join(IDENTITY), [0x5a; 100]).unwrap();
-    assert!(refusal(make(root.path())).contains("Formatting it would destroy that"));
+    assert!(refusal(create_directory(root.path())).contains("Formatting would destroy that data"));
     fs::write(root.path().join(IDENTITY), b"").unwrap();
     fs::write(root.path().join("log/00000001.seg"), b"").unwrap();
-    assert!(refusal(make(root.path())).contains("Formatting it would destroy that"));
+    assert!(refusal(create_directory(root.path())).contains("Formatting would destroy that data"));
 }
 
 #[test]
@@ -216,7 +218,7 @@ fn a_restore_can_be_repeated_after_an_interruption_but_never_overwrites_data() {
         let state = Machine::new(Store::default(), configuration().session_ttl());
         server::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep)
     };
-    let interrupted = make(root.path()).unwrap();
+    let interrupted = create_directory(root.path()).unwrap();
     interrupted.begin_format().unwrap();
     fs::write(root.path().join("snap/000000000007.snap"), b"half of it").unwrap();
     drop(interrupted);
@@ -228,5 +230,5 @@ fn a_restore_can_be_repeated_after_an_interruption_but_never_overwrites_data() {
     assert_eq!((recovered.base.0, recovered.snapshot.is_some()), (RESTORE_GAP, true));
     assert!(Journal::open(N0, genesis + 1, JournalOptions::default(), &mut directory).is_err());
     drop(directory);
-    assert!(restore().unwrap_err().to_string().contains("Formatting it would destroy that"));
+    assert!(restore().unwrap_err().to_string().contains("Formatting would destroy that data"));
 }

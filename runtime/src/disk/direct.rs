@@ -1,15 +1,18 @@
 //! Direct I/O, which bypasses the page cache (`O_DIRECT`): writes whole blocks from aligned memory.
 //!
-//! The journal appends records where the previous ones ended, usually within a block. So each group commit rewrites
+//! The journal appends records where the previous ones ended, usually in mid-block. So each group commit rewrites
 //! the last block of the previous group commit. This module keeps that block's content in memory.
 //!
-//! *Why this damages no durable record.* A crash may leave any part of a write undone. A rewritten block contains every
-//! earlier byte unchanged. So the old bytes survive a torn rewrite, whether it is torn between sectors or within one.
-//! Only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
-//! rewrites a sector, the sector may become unreadable, together with the old records in it. Recovery recognizes a
-//! damaged record by its id slot, which is a second copy of the record's header, and repairs the record from peers. But
-//! unless `seal = "eager"`, the newest records have no id slots yet, so recovery mistakes their damage for a torn
-//! write. Writes through the page cache have the same risk, because they rewrite whole pages.
+//! *Why rewriting a block damages no durable record.* A crash may leave any part of a write undone. But a rewritten
+//! block contains every earlier byte unchanged. So the old bytes survive a torn rewrite, whether it is torn between
+//! sectors or within one. Only new records can be torn, and those were not acknowledged.
+//!
+//! One risk remains: if power fails while a disk rewrites a sector, the sector may become unreadable, together with the
+//! old records in it. Recovery recognizes a damaged record by its id slot, which is a second copy of the record's
+//! header, and repairs the record from peers. But the newest records have no id slots yet, so recovery mistakes their
+//! damage for a torn write. The setting `seal = "eager"` prevents this mistake: it makes a record's id slot durable
+//! before the record is acknowledged. Writes through the page cache have the same risk, because they rewrite whole
+//! pages.
 
 use crate::directory::Folder;
 use bytes::Bytes;
@@ -20,7 +23,8 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 const BLOCK_BYTES: usize = 4096;
 /// Maximum bytes written with one system call.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Number of partial blocks kept: one where a segment's records end, and one where its id slots end.
+/// Number of partly filled blocks kept in memory. A journal file needs two: the block in which its records end, and the
+/// block in which its id slots end.
 const PARTIAL_BLOCKS_MAX: usize = 2;
 
 /// A file written in whole blocks.
@@ -57,9 +61,10 @@ impl DirectFile {
         self.partial_blocks.clear();
     }
 
-    /// Writes `run`, a list of adjacent pieces. `buffered` is the same file, opened without `O_DIRECT`. It is used to
-    /// read the rest of a block that the run covers only in part. That block is usually in the page cache, because
-    /// the file was zeroed earlier, or was read before its reuse.
+    /// Performs `run`, a list of writes in which each write begins where the previous one ends. `buffered` is the same
+    /// file, opened without `O_DIRECT`. It is used to read the rest of a block that the run covers only in part. That
+    /// block is usually in the page cache, because a new file is first filled with zeros, and an old file is read
+    /// before it is reused.
     pub(super) fn write_run(&mut self, buffered: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first_block, last_block) = (begin - begin % BLOCK_BYTES as u64, end - end % BLOCK_BYTES as u64);

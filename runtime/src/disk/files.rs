@@ -26,30 +26,31 @@ use std::{
 /// [`FAST_PIECE_TIME`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const FAST_PIECE_TIME: Span = Span::millis(25);
-/// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Written zeros
-/// make later syncs faster, because those syncs need not change the file's extents. But on a disk that exceeds this
-/// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
+/// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Writing zeros
+/// makes later syncs faster, because those syncs need not change the file's extents. But if a disk is too slow to
+/// finish in time, the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
-/// If the average group commit is larger than this, the data area of a new segment is only allocated. Zeroing doubles
-/// the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an update writes
-/// about 4 KiB.
+/// If the average group commit is larger than this, the data area of a new segment is allocated but not zeroed. Zeroing
+/// doubles the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an
+/// update writes about 4 KiB.
 ///
-/// The id table is zeroed even then. Otherwise the file would have two unwritten ranges. Its extents would then not fit
-/// into an ext4 inode, and each sync would write one more block.
+/// The segment's id table, which lies before the data area and lists the records, is zeroed even then. Otherwise the
+/// file would have two unwritten ranges. Its extents would then not fit into an ext4 inode, and each sync would write
+/// one more block.
 const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
 /// The moving average of the group commit size covers about this many group commits.
 const AVERAGED_COMMITS: usize = 64;
 
 /// The number of zero bytes per write call. The page cache keeps the data of one call in one folio (a group of pages).
-/// Every later write into a folio checks all its blocks. With larger folios, those checks took 2.5% of the time of a
-/// single put.
+/// On every later write into a folio, the kernel checks all blocks of that folio. With larger folios, those checks took
+/// 2.5% of the time of a single put.
 const FOLIO_BYTES: usize = 16 << 10;
 
-/// Maximum number of files kept open: the current segment, the identity, a snapshot and one more.
+/// Maximum number of files kept open: the current segment, the identity file, a snapshot and one more.
 const OPEN_FILES_MAX: usize = 4;
 
-/// The files of a data directory, opened for writing. Clones share the open files, and a thread removes a file from the
-/// shared list while using it. So several threads can work on different files.
+/// The files of a data directory, opened for writing. Clones share one list of open files. A thread takes a file out of
+/// that list while it uses the file, so several threads can work on different files.
 #[derive(Clone, Debug)]
 pub struct Files {
     folder: Folder,
@@ -88,7 +89,7 @@ impl Files {
         if self.health.state().is_direct_io_refused { Persistence::Dsync } else { self.persistence }
     }
 
-    /// Performs an operation once. Errors are returned as a `DiskResult`, and the core decides how to handle them.
+    /// Performs an operation once, without retries. Every error is returned as a `DiskResult` for the core to handle.
     #[cfg(test)]
     pub(super) fn perform(&self, action: &DiskAction) -> DiskResult {
         self.attempt(action).unwrap_or_else(|cause| {
@@ -249,9 +250,9 @@ impl Files {
         Ok(())
     }
 
-    /// Reuses a file under a new name, with a new head. The file's blocks are already allocated and its pages cached,
-    /// so this is much cheaper than creating a file, although the whole file is read once as a check. If the operation
-    /// fails, the file gets its old name back and the operation can be repeated.
+    /// Reuses a file under a new name, and overwrites its first bytes with `head`. The file's blocks are already
+    /// allocated and its pages are cached, so this is much cheaper than creating a file, although the whole file is
+    /// read once as a check. If the operation fails, the file gets its old name back and the operation can be repeated.
     ///
     /// A write that ends within a block has to read the rest of that block in order to preserve it. So a file with
     /// an unreadable part is not reused, but replaced by a new one.
@@ -414,15 +415,16 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
 }
 
 /// Reserves `size` bytes in one call, without changing the file's length or content. Otherwise each synced piece of
-/// zeros can become an extent of its own. An inode of ext4 holds four extents, and with more, each later sync also
+/// zeros can become an extent of its own. An ext4 inode holds four extents. If a file has more, each later sync also
 /// writes an extent block.
 #[cfg(target_os = "linux")]
 fn preallocate(file: &File, size: u64) -> io::Result<()> {
     use rustix::{fs::FallocateFlags, io::Errno};
     match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, size) {
-        // The failed call has taken all free space. The caller must release it at once, for the sake of other programs.
+        // The failed call has taken all free space. The caller must remove the file at once, so that other programs get
+        // that space back.
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
-        // Only the layout depends on this call. If the disk is broken, the writes that follow report it.
+        // Other errors only affect the file's layout. If the disk is broken, the writes that follow will fail.
         _ => Ok(()),
     }
 }

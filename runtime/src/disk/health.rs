@@ -27,9 +27,9 @@ pub(super) struct DiskHealth {
 pub(super) struct HealthState {
     /// Files open for writing, most recently used last.
     pub(super) open_files: Vec<(FileId, OpenFile)>,
-    /// The system refused `O_DIRECT`, so writes go through the page cache.
+    /// Whether the system has refused `O_DIRECT`. If so, writes go through the page cache.
     pub(super) is_direct_io_refused: bool,
-    /// The moving average of the size of group commits.
+    /// The moving average of the bytes written per group commit.
     pub(super) average_commit_bytes: usize,
     /// All files that must exist.
     pub(super) expected_files: BTreeSet<FileId>,
@@ -41,6 +41,7 @@ pub(super) struct HealthState {
     pub(super) full_at: Option<Time>,
     /// When the watcher thread last checked the directory.
     checked_at: Time,
+    /// Limits how often failed reads are logged.
     pub(super) failed_reads: LogLimiter,
 }
 
@@ -57,7 +58,8 @@ impl DiskHealth {
         self.state.lock().expect("nothing that holds this lock panics")
     }
 
-    /// All files that must exist. Each comes with its device and inode if it is open and no thread is using it.
+    /// All files that must exist. For a file that is open and not in use by a thread, the result includes the device
+    /// and inode numbers.
     pub(super) fn files(&self) -> Vec<(FileId, Option<(u64, u64)>)> {
         let state = self.state();
         let inode = |id| state.open_files.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);

@@ -56,8 +56,8 @@ type Completion = (OpId, DiskResult, Option<Span>);
 
 /// The workers of a data directory and their outstanding operations.
 ///
-/// The queues need no bound: the journal has at most one group commit, one change of identity, one segment in
-/// preparation, one block of a snapshot, one removal and a few reads in progress.
+/// The queues need no bound, because the journal limits the operations in progress: at most one group commit, one write
+/// of the identity file, one preparation of a segment, one write of a snapshot block, one removal, and a few reads.
 pub(crate) struct Disk {
     journal: Worker,
     layout: Worker,
@@ -188,13 +188,14 @@ impl Disk {
         &self.times
     }
 
-    /// Removes old slow group commits from [`SyncTimes::p99`]. Call it at least every few seconds.
-    pub fn expire_times(&mut self, now: Time) {
+    /// Expires old durations, so that slow group commits in the past no longer raise [`SyncTimes::p99`]. Call this
+    /// method at least every few seconds.
+    pub fn expire_latency_samples(&mut self, now: Time) {
         self.times.expire(now);
     }
 }
 
-/// Whether this operation writes to a segment or to the identity. Clients wait for such writes.
+/// Whether this operation writes to a log segment or to the identity file. Clients wait for such writes.
 fn is_group_commit(action: &DiskAction) -> bool {
     matches!(action, DiskAction::Write { file: FileId::Identity | FileId::Segment(_), .. })
 }
@@ -220,8 +221,8 @@ impl Worker {
     }
 }
 
-/// Retries an operation until the system accepts it. Further jobs are collected in `backlog` meanwhile. Returns `None`
-/// if the job queue was closed, which ends the worker.
+/// Retries an operation until the operating system accepts it. Further jobs are collected in `backlog` meanwhile.
+/// Returns `None` if the job queue was closed, which ends the worker.
 fn perform_until_accepted(
     files: &Files,
     action: &DiskAction,

@@ -6,17 +6,17 @@ use std::{fs::File, io};
 /// How written data is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Persistence {
-    /// `fdatasync` after the writes of a group commit. It need not sync file lengths, because journal files have their
-    /// full length from the start.
+    /// Calls `fdatasync` after the writes of a group commit. The call never has to sync a file's length, because
+    /// journal files have their full length from the start.
     #[default]
     Dsync,
-    /// Files opened with `O_DSYNC`, so that every write returns only when its data is durable. This saves a system
+    /// Opens files with `O_DSYNC`, so that every write returns only when its data is durable. This saves a system
     /// call, but a group commit that writes in two places waits for the disk twice.
     Odsync,
-    /// Whole blocks written with `O_DIRECT`, bypassing the page cache, then `fdatasync` to flush the disk's own cache.
-    /// Where the file system refuses `O_DIRECT`, this behaves like [`Persistence::Dsync`].
+    /// Writes whole blocks with `O_DIRECT`, bypassing the page cache, then calls `fdatasync` to flush the disk's own
+    /// cache. Where the file system refuses `O_DIRECT`, this behaves like [`Persistence::Dsync`].
     Direct,
-    /// No sync: a power loss may lose acknowledged writes. A crash of the process loses nothing.
+    /// Never syncs: a power loss may lose acknowledged writes. A crash of the process loses nothing.
     None,
 }
 

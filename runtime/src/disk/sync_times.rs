@@ -1,4 +1,5 @@
-//! The 99th percentile of the duration of recent group commits.
+//! The 99th percentile of the duration of recent group commits. A group commit is one write and one sync of all the
+//! journal records that have gathered.
 
 use crate::conditions::SLOW_SYNC;
 use iosdb_core::{Span, Time};
@@ -7,7 +8,7 @@ use iosdb_core::{Span, Time};
 const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
-/// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
+/// Group commits per sampling window. [`SyncTimes::p99`] covers the previous window and the current one.
 const SAMPLES_PER_WINDOW: u64 = 2048;
 
 /// After this long without a slow group commit, earlier slow ones stop affecting the percentile.
@@ -17,7 +18,7 @@ const SLOW_EXPIRY: Span = Span::secs(300);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SyncTimes {
     counts: [u64; BOUNDS_US.len() + 1],
-    /// The counts at the start of the last two sampling windows, older first.
+    /// The values of `counts` at the start of the previous sampling window and of the current one.
     window_start_counts: [[u64; BOUNDS_US.len() + 1]; 2],
     /// Longest duration in the previous sampling window and in this one.
     longest_us: [u64; 2],
@@ -50,9 +51,9 @@ impl SyncTimes {
         }
     }
 
-    /// The 99th percentile of the last few thousand group commits, or zero if there are none. With 3 to 99 samples, the
-    /// slowest one is ignored. The result is rounded up to the bound of its bucket, but never above the longest
-    /// duration.
+    /// The 99th percentile of the last few thousand group commits, or zero if there are none. With 3 to 99 samples, 1%
+    /// is less than one sample, but the slowest sample is ignored anyway. The result is rounded up to the upper bound
+    /// of its bucket, but never above the longest recent duration.
     pub fn p99(&self) -> Span {
         let recent_count = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent_count).sum();

@@ -9,9 +9,9 @@
 //! are not reliable: on overlayfs, a file is copied before its first write and gets a new number.
 //!
 //! Renaming the directory or an ancestor does not trigger the second rule, because the system reports the new path
-//! (`/proc/self/fd`). Nor does a bind mount, which shows the same inode. A lazy unmount does trigger it, and so does
-//! mounting another file system on top: the reported path then leads elsewhere. Errors unrelated to names (no
-//! permission, no `/proc`, no memory) are ignored.
+//! (`/proc/self/fd`). A bind mount does not trigger the rule either, because it shows the same inode. A lazy unmount
+//! does trigger the rule, and so does mounting another file system on top: the reported path then leads elsewhere.
+//! Errors that do not mean "no such file" (no permission, no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, so it needs another way to notice that its disk hangs. Each check therefore also sets
 //! the modification time of the directory; that call blocks while the file system is frozen. Every fifth check also
@@ -41,10 +41,10 @@ use std::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_SYNC: u64 = 5;
 
-/// Checks the directory until dropped.
+/// A handle to the watcher thread. The thread checks the directory until this handle is dropped.
 #[derive(Debug)]
 pub(super) struct Watch {
-    /// Dropping it ends the thread.
+    /// Dropping this sender ends the thread.
     _stop: Sender<()>,
 }
 
@@ -79,7 +79,7 @@ impl Watch {
 impl Watcher {
     /// Checks once. Returns whether writes became blocked or unblocked.
     fn check(&mut self) -> bool {
-        // Errors are ignored here: the checks below and the real writes report their causes.
+        // An error of the probe is ignored, because the checks below or the real writes will report its cause.
         let _ = self.probe();
         let gone = describe_lost_file(&self.folder, &self.health)
             .or_else(|| describe_lost_directory(&self.path, self.folder.handle()));
@@ -89,6 +89,7 @@ impl Watcher {
         self.health.record_check(self.clock.now(), block_reason)
     }
 
+    /// Touches the directory, and sometimes syncs it. Blocks while the disk hangs, which is how a hang is noticed.
     fn probe(&mut self) -> io::Result<()> {
         self.check_count += 1;
         // Open a separate handle, because the system reports a failed sync only once for each handle.
@@ -158,8 +159,8 @@ pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<
     Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
-/// Reads the link count without the timestamps, if the system can. Since Linux 6.13, reading a timestamp makes the next
-/// write update the inode, which can cost every group commit a second disk write.
+/// Reads the link count without reading the file's timestamps, if the system supports that. Since Linux 6.13, reading a
+/// timestamp makes the next write update the inode, which can cost every group commit a second disk write.
 #[cfg(target_os = "linux")]
 fn link_count(file: &File) -> Option<u32> {
     use rustix::fs::{AtFlags, StatxFlags, statx};

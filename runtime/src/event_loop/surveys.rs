@@ -1,4 +1,5 @@
-//! Connects [surveys](crate::survey) to the node, to the links and to the client side.
+//! Connects [surveys](crate::survey) to the node, to the peer links and to the client connections. In a survey, this
+//! member asks all members a question and combines their answers, as for `ios top`.
 
 use super::EventLoop;
 use crate::{
@@ -13,7 +14,7 @@ use iosdb_core::{
 };
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-/// The maximum number of questions that wait for this member's workers. Further ones get no answer.
+/// The maximum number of questions that wait for this member's worker threads. Further questions get no answer.
 const QUESTIONS_MAX: usize = 32;
 
 /// A survey question that this member has received, but not answered yet.
@@ -46,6 +47,7 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.tick();
         match input {
             Input::Peer { from, message: PeerMessage::Survey(message) } => {
+                // A peer's level is known only if the link to that peer is up and verified.
                 if self.node.level_of(from).is_some() {
                     self.receive_survey(from, *message);
                 }
@@ -60,8 +62,9 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Lets the node check the rights of a client. The node admits the request by responding with `Survey`. That
-    /// response is dropped, and the survey is queued. The client gets its answer when the survey ends.
+    /// Passes a survey request to the node, only so that the node checks the client's rights. If the client has them,
+    /// the node responds with `ClientResponse::Survey`. This function drops that response and queues the survey. The
+    /// client gets its real answer when the survey ends.
     #[cold]
     fn admit_survey(&mut self, now: Time, survey: SurveyRequest) {
         let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);

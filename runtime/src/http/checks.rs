@@ -38,8 +38,8 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     ]
 }
 
-/// Further checks for `/health`. They do not affect readiness, because they fail at all members at once, and clients
-/// must still get through: to read, to delete keys, or to clear an alarm.
+/// Further checks for `/health`. These checks fail at all members at once. They do not affect readiness, because
+/// clients must still reach a member then, in order to read, to delete keys, or to clear an alarm.
 pub(super) fn health(report: &Report) -> [Check; 4] {
     let alarm = |kind| {
         let is_raised = report.usage.alarms.iter().any(|alarm| alarm.kind == kind);

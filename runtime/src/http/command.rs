@@ -1,4 +1,4 @@
-//! Text commands to the replicated service at `/request`, and the HTTP status of every outcome.
+//! The HTTP path `/request`, which passes text commands to the replicated service. Each outcome has an HTTP status:
 //!
 //! | outcome | status |
 //! | --- | --- |
@@ -7,7 +7,7 @@
 //! | definitely not done, because the caller is unknown or lacks a right | 401, 403 |
 //! | definitely not done, because the user's rate limit is exceeded | 429 |
 //! | definitely not done, for another reason | 503 |
-//! | unknown: it may have been executed, or may be executed later, but at most once | 504 |
+//! | unknown: the command may have been executed, or may be executed later, but at most once | 504 |
 
 use super::{keys, response::Response};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub(super) struct Command {
 pub(super) enum ReplyFormat {
     /// Show the reply as text, as the command line does. The field is the request, needed to interpret the reply.
     Text(Bytes),
-    /// Show the value that was read, as the plain body.
+    /// Use the value that was read as the whole body of the response.
     Value,
     /// Show only whether the write took effect.
     Written,
@@ -93,7 +93,7 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
         },
         Outcome::NotDone { why: why @ WhyNotDone::Refused(Refusal::Denied(Denial::NoUser | Denial::Credentials)) } => {
             // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
-            // the requests of every web page.
+            // all requests to this member, whichever web page makes them.
             Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
         }
         Outcome::NotDone { why } => {

@@ -1,5 +1,5 @@
-//! Serves the files of the web console, from `runtime/console`. The files contain no data of the cluster, so fetching
-//! them needs no login.
+//! Serves the files of the web console, from `runtime/console`. The files contain no cluster data, so fetching them
+//! needs no login.
 
 use super::response::Response;
 

@@ -1,4 +1,4 @@
-//! Reads and writes single keys at `/keys/NAME`, with the value as the plain body.
+//! Reads and writes single keys at `/keys/NAME`, with the raw value as the HTTP body.
 //!
 //! | request | what it does | status |
 //! | --- | --- | --- |
@@ -9,8 +9,8 @@
 //!
 //! The name is the rest of the path, slashes included. It is percent-decoded, so it may contain any bytes.
 //!
-//! `If-None-Match: *` is the only supported precondition, because the store compares values, not revisions. A request
-//! with any other precondition is refused, so that the precondition is never silently ignored.
+//! `If-None-Match: *` is the only supported precondition. A request with any other precondition is refused, so that the
+//! precondition is never silently ignored.
 
 use super::{
     command::{Command, ReplyFormat},
@@ -27,7 +27,7 @@ pub(super) const PREFIX: &str = "/keys/";
 /// The methods allowed for a key.
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 
-/// Parses a request for a key.
+/// Parses an HTTP request for a key, with any method, into a command for the store.
 pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     let name = request.uri().path().strip_prefix(PREFIX).expect("the router checked the prefix");
     if name.is_empty() || request.uri().query().is_some() {
@@ -104,8 +104,8 @@ fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
     }
 }
 
-/// The response to an unexpected reply. This never happens with the requests made here: every stored value fits into a
-/// reply.
+/// The HTTP response to an unexpected reply of the store. The requests made here never get such a reply, because every
+/// stored value fits into a single reply.
 fn unexpected() -> Response {
     Response::text(500, "the store's reply does not match the request")
 }

@@ -28,7 +28,7 @@ fn to_json(overview: &Overview) -> Value {
         "history": utilization(usage.history),
         "members": Value::from_iter(overview.members.keys().map(|node| member(overview, *node))),
         "findings": (overview.doctor)(overview),
-        "timeline": Value::from_iter(overview.timeline.iter().map(|loads| point(loads))),
+        "timeline": Value::from_iter(overview.timeline.iter().map(|loads| timeline_point(loads))),
     })
 }
 
@@ -61,7 +61,8 @@ fn member(overview: &Overview, node: NodeId) -> Value {
     })
 }
 
-fn point(Loads { unix_ns, by_member }: &Loads) -> Value {
+/// One point of the timeline: the cluster's total reads and writes at one moment, and the memory of each member.
+fn timeline_point(Loads { unix_ns, by_member }: &Loads) -> Value {
     let total = |select: fn(&Load) -> Rate| {
         let rates = by_member.iter().map(|(_, load)| select(load));
         let per_second: f64 = rates.clone().map(|rate| rate.per_second).sum();

@@ -1,4 +1,4 @@
-//! Maps each path to its route.
+//! Decides by its path how an HTTP request is handled, and renders the pages that show the state of the node.
 
 use super::{
     checks,
@@ -23,9 +23,9 @@ use iosdb_gateway::{
 pub(super) enum Route {
     /// Send this response, which needs no authorization.
     Respond(Response),
-    /// Call [`render`] with the diagnostics of the node, if the caller has this right.
+    /// Call [`render`] with the diagnostics of the node, if the caller has this right. `None` needs no right.
     Render(Option<Right>),
-    /// Send a command to the cluster, whose store checks the caller.
+    /// Send a command to the cluster. The store checks the caller's rights when it executes the command.
     Execute(Command),
 }
 
@@ -34,7 +34,7 @@ const OPENAPI: &str = include_str!("../../openapi.json");
 const PATHS_HELP: &str = "the paths are /ui/, /openapi.json, /overview, \
                          /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
-                         and POST /request with a line as its body";
+                         and POST /request with a line of commands as its body";
 
 pub(super) fn route(
     request: &Request<Bytes>,
@@ -73,7 +73,7 @@ pub(super) fn route(
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
-        // Metrics need a login, except at the monitoring address. That address has no TLS to protect a password.
+        // Metrics need a login, except at the monitoring address, where no TLS would protect the password.
         "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(Right::Monitor)),
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
@@ -109,7 +109,8 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, r
     }
 }
 
-/// The response to any request while the member is starting. Metrics are not served, because they are not valid yet.
+/// The response to any request while the member is opening: it is still reading its state, or cannot bind its address
+/// yet. Metrics are not served, because they are not valid yet.
 pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {

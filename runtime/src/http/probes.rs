@@ -87,7 +87,8 @@ fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     }
 }
 
-/// The response for `checks`. The `groups` do not affect the status; a verbose response merely lists them.
+/// The response for `checks`. `groups` are the results under etcd's check names. They do not affect the HTTP status; a
+/// verbose response merely lists them.
 fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
     let failed: Vec<&str> = checks.iter().filter(|check| check.failure.is_some()).map(|check| check.name).collect();
     let (status, verdict) = match failed.is_empty() {

@@ -27,9 +27,9 @@ pub(crate) struct Router {
     version: Version,
     /// The reply format of each command that has no outcome yet.
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
-    /// Page requests that are waiting for authorization.
+    /// Requests for a page, such as `/metrics`, that wait for the check of the caller's rights.
     unchecked_pages: BTreeMap<HttpRequestId, Uri>,
-    /// Requests that wait for [`Router::render_pages`].
+    /// Requests for a page that need no further check, and wait for [`Router::render_pages`].
     pending_pages: Vec<(HttpRequestId, Uri)>,
     metrics: GatewayMetrics,
     /// This router's thread: 0 for the node's thread, or else the worker number.
@@ -93,7 +93,7 @@ impl Router {
         }
     }
 
-    /// Whether requests wait for [`Router::render_pages`].
+    /// Whether any request waits for [`Router::render_pages`], which needs the node's diagnostics.
     pub(crate) fn needs_diagnostics(&self) -> bool {
         !self.pending_pages.is_empty()
     }
@@ -103,7 +103,7 @@ impl Router {
         self.metrics.publish(self.thread, gateway, reload_failures);
     }
 
-    /// Answers the requests for health and metrics.
+    /// Answers the waiting requests for pages: health, readiness, metrics and the overview.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics) {
         let calls = self.metrics.sum();
         for (id, uri) in self.pending_pages.drain(..) {

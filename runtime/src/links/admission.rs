@@ -2,13 +2,14 @@
 //!
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
-//! - The host that the cluster's configuration has for that id. A replacement disk on that host may connect too.
-//! - A host that the id had before a change, until the change is complete and [`GRACE_PERIOD`] has passed. A removed
-//!   member keeps its links for two reasons: the new members may need its log, and it must learn of its removal in
-//!   order to stop.
-//! - The host in this member's configuration file, but only in two cases: this member is a learner that is catching up,
-//!   or it started during a membership change that is not complete yet. In these cases the file may be its only source
-//!   for the other members' hosts. Afterwards the file is ignored, because it may still list a removed member.
+//! - The host of that id in the cluster's configuration. A replacement disk on that host may connect too.
+//! - The host that the id had before a membership change, until the change is complete and [`GRACE_PERIOD`] has passed.
+//!   A removed member keeps its links for two reasons: the new members may need its log, and it must learn of its
+//!   removal in order to stop.
+//! - The host of that id in the local configuration file, but only in two cases: the local member is a learner that is
+//!   catching up, or it started during a membership change that is not complete yet. In these cases the local member
+//!   may know the other members' hosts only from the file. Afterwards the file is ignored, because the file may still
+//!   list a removed member.
 //! - A host that an operator has admitted for that id.
 
 use iosdb_core::{NodeId, Span, Time};
@@ -69,7 +70,8 @@ impl Admission {
         }
     }
 
-    /// Checks a peer that claims the id `peer`. `is_valid_for` says whether its certificate covers a host.
+    /// Checks a peer that claims the id `peer`. `admitted` lists the ids and hosts that an operator has admitted.
+    /// `is_valid_for` says whether the peer's certificate covers a host.
     pub(super) fn check(
         &self,
         peer: NodeId,
@@ -87,7 +89,7 @@ impl Admission {
             Some(address) => format!("its certificate is not valid for {}, the host of {peer}", host_of(address)),
             None => format!("{peer} is not a member"),
         };
-        Err(format!("{problem}. To let it join, add its id and host to the file that `admitted` in [tls] names"))
+        Err(format!("{problem}. To let it join, add its id and host to the file named by `admitted` in [tls]"))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The TCP connection of a link between members. It drives the two lanes, control and bulk, of
-//! [`iosdb_core::wire::Outbox`].
+//! The TCP connection of a link between members. Control frames are queued for the socket at once. Bulk frames wait in
+//! an [`iosdb_core::wire::Outbox`], and are sent in pieces, so that they delay control frames only briefly.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -25,7 +25,7 @@ pub(super) struct PeerStream {
     /// How many bytes the last [`PeerStream::read`] has read.
     pub(super) last_read_bytes: usize,
     reader: LinkReader,
-    /// The queued frames, each as a list of chunks.
+    /// The queued bulk frames, each as a list of chunks.
     outbox: Outbox<Arc<[Bytes]>>,
 }
 
@@ -43,9 +43,9 @@ impl PeerStream {
         has_room
     }
 
-    /// Sends an arbitrary peer message to a client before its connection is closed. From the kind of the frame, the
-    /// client can tell that it used the wrong port. If the connection were closed silently, the wrong port would look
-    /// to the client like a proxy in front of a member that is down.
+    /// Answers a client that has connected to the peer port by mistake, before the connection is closed. The answer is
+    /// an arbitrary peer message: from the kind of the frame, the client can tell that it used the wrong port. If the
+    /// connection were closed silently, the port would look to the client like a proxy whose member is down.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -77,11 +77,11 @@ impl PeerStream {
         }
     }
 
-    /// Reads from the socket, and appends the resulting events to `events`. One call stops at the byte limit that a
-    /// connection has in each iteration of the event loop.
+    /// Reads from the socket, and appends the resulting events to `events`. One call reads at most as many bytes as a
+    /// connection may read in one iteration of the event loop.
     ///
-    /// An unidentified peer must begin with a whole message. Otherwise an unknown sender could send pieces of bulk data
-    /// until the acknowledgements for them fill the send queue.
+    /// A peer that is not identified yet must begin with a whole message, not with a piece of bulk data. Otherwise an
+    /// unknown sender could send pieces until the acknowledgements for them fill the send queue.
     pub(super) fn read(
         &mut self,
         now: Time,
@@ -117,8 +117,8 @@ impl PeerStream {
             Ok(())
         });
         self.last_read_bytes = usize::MAX - budget;
-        // A correct peer waits for the acknowledgements of its pieces, so only a peer that reads nothing can exceed
-        // this limit.
+        // A correct peer waits for the acknowledgements of its pieces, so the send queue can exceed this limit only if
+        // the peer reads nothing.
         if self.pipe.queued() < 4 * UNSENT_BYTES_MAX {
             (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PIECE_ACK)));
             self.release_bulk(now);

@@ -9,14 +9,14 @@
 //! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
 //!
 //! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
-//! the content of messages, and whether the sender belongs to the cluster. This module checks that a connection
-//! never changes its sender. With TLS, a link is up only after the handshake, and only while the peer's certificate is
-//! valid and [admitted](super::admission).
+//! the content of messages, and whether the sender belongs to the cluster. This module checks that every Hello on a
+//! connection names the same sender. With TLS, a link is up only after the handshake, and only while the peer's
+//! certificate is valid and [admitted](super::admission).
 //!
-//! *Bounds.* Both lanes of a link ([`PeerStream`]) have a bounded queue. A message that does not fit is dropped and
-//! counted, and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost
-//! another exchange of Hellos. Reading needs no bound, because each message is consumed at once and at most one
-//! incomplete frame of each lane is kept.
+//! *Bounds.* A link ([`PeerStream`]) has two lanes, one for control messages and one for bulk data. Each lane has a
+//! bounded send queue. A message that does not fit is dropped and counted, and the link stays up: the protocol
+//! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
+//! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
 
 use super::{
     admission::Admission,
@@ -67,8 +67,8 @@ const CONNECT_TIMEOUT: Span = Span::secs(2);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
-/// Number of TLS failures that are logged before rate limiting begins. Several are logged, because they might come from
-/// different peers.
+/// Number of TLS failures that are logged before the log is rate-limited. One would not be enough, because the failures
+/// might come from different peers.
 const REFUSAL_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
@@ -81,9 +81,9 @@ pub(crate) struct Peers {
     admission: Admission,
     /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
-    /// Connections with an event, unread data or an expired deadline. Each is listed once, and may be closed already.
+    /// Connections with an event, unread data or an expired deadline. Each is listed once, and may have been closed.
     ready: Vec<u64>,
-    /// Connections with unsent data. Each is listed once, and may be closed already.
+    /// Connections with unsent data. Each is listed once, and may have been closed.
     unsent: Vec<u64>,
     /// A lower bound on all deadlines. The bound is recomputed once that time has passed.
     next_deadline: Time,
@@ -94,10 +94,12 @@ pub(crate) struct Peers {
     io_batch: IoBatch,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
+    /// Counts the messages that did not fit into a send queue.
     dropped: Counter,
     pub(crate) traffic: Traffic,
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
+    /// Counts the connections that TLS has refused or ended.
     refusals: Counter,
     refusal_log: LogLimiter,
     setup_failure_log: LogLimiter,
@@ -175,11 +177,11 @@ impl Peers {
     }
 
     /// Sets the members to dial. Each is dialed at its address in `members`, and at its address in the configuration
-    /// file. `votes` is false if this member is a learner. A learner's list of members may be outdated, so a learner
+    /// file. `is_voter` is false if this member is a learner. A learner's list of members may be outdated, so a learner
     /// also dials all other members in the file. Established links stay up.
-    pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+    pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, is_voter: bool) {
         self.admission.set_members(members);
-        self.set_dials(now, members, votes);
+        self.set_dials(now, members, is_voter);
     }
 
     /// Records whether this member is a learner that has not caught up yet.
@@ -187,19 +189,19 @@ impl Peers {
         self.admission.is_catching_up = is_catching_up;
     }
 
-    fn set_dials(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+    fn set_dials(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, is_voter: bool) {
         let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
         let other_configured_peers: NodeSet =
-            self.configured_addresses.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
+            self.configured_addresses.keys().copied().filter(|peer| !is_voter && *peer != self.me).collect();
         let mut old_dials = std::mem::take(&mut self.dials);
         self.reachability.retain(other_members);
         for peer in other_members.union(other_configured_peers).iter() {
-            // Skip a configured address that now belongs to another member: connecting to that address would replace
-            // the working link to that member.
+            // Skip a configured address that `members` lists too. It is either a duplicate, or now belongs to another
+            // member. In the second case, a connection to that address would replace the working link to that member.
             let configured =
                 self.configured_addresses.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
             let address_texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
-            if votes {
+            if is_voter {
                 self.reachability.add(
                     now,
                     peer,
@@ -219,7 +221,7 @@ impl Peers {
                 self.dials.insert(peer, Dial { addresses, last_address, attempts: 0, backoff: BACKOFF_MIN, next_at });
             }
         }
-        if !votes {
+        if !is_voter {
             // A learner logs no member as unreachable, because it cannot tell which members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
@@ -237,7 +239,7 @@ impl Peers {
         }
     }
 
-    /// On a TLS connection, checks that the remote certificate may claim the member id `peer`.
+    /// On a TLS connection, checks that the remote certificate is valid and is admitted for the member `peer`.
     fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
         let Some((tls, certificates)) = socket.stream.pipe.tls().zip(self.listener.certificates()) else {
@@ -289,19 +291,19 @@ impl Peers {
         self.links.len()
     }
 
-    /// Whether [`Peers::turn`] has work to do even without an event.
+    /// Whether [`Peers::connect_and_receive`] has work to do even without an event.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// When [`Peers::turn`] is due even without an event.
+    /// The time at which [`Peers::connect_and_receive`] must be called even without an event.
     pub(crate) fn deadline(&self) -> Option<Time> {
         (self.next_deadline < Time::NEVER).then_some(self.next_deadline)
     }
 
     /// Accepts new connections, dials peers, and reads messages. Also closes connections that have timed out. Inputs
     /// for the core are appended to `inputs`.
-    pub(crate) fn turn(
+    pub(crate) fn connect_and_receive(
         &mut self,
         now: Time,
         registry: &Registry,
@@ -376,8 +378,8 @@ impl Peers {
         }
     }
 
-    /// Sends the queued data. A frame for several peers is sent with a single io_uring call where possible: otherwise
-    /// the first receiver might be woken on this processor and delay the remaining sends.
+    /// Sends the queued data. A frame for several peers is sent with a single io_uring call where possible. With
+    /// separate calls, the kernel might wake the first receiver on this CPU, which would delay the remaining sends.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
         for number in &unsent {
@@ -605,7 +607,7 @@ impl Peers {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
             (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
-            (LinkState::Dialing { .. }, _) => return Err("it speaks before this member has sent a Hello".to_owned()),
+            (LinkState::Dialing { .. }, _) => return Err("it sent a message before this member's Hello".to_owned()),
             (_, Some(node)) if !self.has_room_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
@@ -633,6 +635,8 @@ impl Peers {
         Ok(())
     }
 
+    /// Whether a link to `peer` would stay within [`NON_MEMBERS_MAX`]. Every peer that this member dials counts as a
+    /// member.
     fn has_room_for(&self, peer: NodeId) -> bool {
         let is_non_member = |peer: &NodeId| !self.dials.contains_key(peer);
         !is_non_member(&peer)

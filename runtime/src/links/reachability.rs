@@ -21,12 +21,12 @@ pub(super) struct Reachability {
 
 #[derive(Debug)]
 struct Peer {
-    /// The peer's address, if this member is the one that connects first; `None` if the peer connects first.
+    /// The peer's address, if this member opens the connection; `None` if this member waits for the peer to connect.
     address: Option<String>,
     /// The current outage. `None` while the peer is connected and has sent a Hello on that link.
     outage: Option<Outage>,
     /// Rate-limits the log lines about a flapping link.
-    outage_log: LogLimiter,
+    log_limiter: LogLimiter,
 }
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Reachability {
         self.peers.retain(|peer, _| members.contains(*peer));
     }
 
-    /// Adds a member as not yet reached, or updates its address. `address` is set if this member connects first.
+    /// Adds a peer as not yet reached, or updates its address. `address` is set if this member opens the connection.
     pub(super) fn add(&mut self, now: Time, peer: NodeId, address: Option<String>) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.address = address;
@@ -59,7 +59,7 @@ impl Reachability {
         let why =
             if address.is_some() { "the first connection attempt is in progress" } else { "it has not connected" };
         self.peers
-            .insert(peer, Peer { address, outage: Some(Outage::new(now, why)), outage_log: LogLimiter::default() });
+            .insert(peer, Peer { address, outage: Some(Outage::new(now, why)), log_limiter: LogLimiter::default() });
     }
 
     /// Records that a link broke, or an attempt to connect failed.
@@ -80,7 +80,7 @@ impl Reachability {
         }
     }
 
-    /// When [`Reachability::warn`] is due.
+    /// The time at which [`Reachability::warn`] must be called next.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.peers.values().filter_map(|peer| Some(peer.outage.as_ref()?.warn_at)).min()
     }
@@ -92,7 +92,7 @@ impl Reachability {
             let Some(outage) = peer.outage.as_mut().filter(|outage| outage.warn_at <= now) else { continue };
             let duration = now.since(outage.since);
             outage.warn_at = now + duration.min(LOG_INTERVAL_MAX);
-            if peer.outage_log.record(now).is_none() {
+            if peer.log_limiter.record(now).is_none() {
                 continue;
             }
             outage.is_logged = true;
@@ -104,8 +104,8 @@ impl Reachability {
                 }
                 None => tracing::warn!(
                     peer = %id, error, away_s,
-                    "a member is not connected to this one: check that it runs, and that the address of this member in \
-                     its configuration leads here from its machine"
+                    "a member is not connected to this one: check that the other member runs, and that its \
+                     configuration has an address for this member that is reachable from its machine"
                 ),
             }
         }

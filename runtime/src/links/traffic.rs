@@ -1,4 +1,5 @@
-//! Measures the traffic to each peer: bytes, failures and round trips. The metrics have the names and labels of etcd.
+//! Measures the traffic to each peer: bytes, failures and round trips. The metrics use the same names and labels as
+//! etcd's metrics.
 
 use crate::metrics::{Counter, Family, Histogram, Registry, duration_histogram, seconds};
 use iosdb_core::{NodeId, NodeSet, Time, View};
@@ -21,7 +22,7 @@ pub(super) struct PeerTraffic {
     pub(super) received_bytes: Counter,
     pub(super) failures: Counter,
     round_trips: Histogram,
-    /// The view and round of the heartbeat that is being timed, and when it was sent.
+    /// The heartbeat that is being timed: its view, its round (the heartbeat's sequence number), and when it was sent.
     timed_heartbeat: Option<(View, u64, Time)>,
 }
 
@@ -59,8 +60,8 @@ impl Traffic {
         })
     }
 
-    /// Starts to time a heartbeat for each peer in `to`, unless an earlier heartbeat of this view to that peer is still
-    /// being timed.
+    /// Starts to time a heartbeat for each peer in `to`. Skips a peer for which an earlier heartbeat of the same view
+    /// is still being timed.
     pub(crate) fn heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
         for peer in to.iter() {
             let timed = &mut self.of(peer).timed_heartbeat;
@@ -70,7 +71,8 @@ impl Traffic {
         }
     }
 
-    /// Records a round-trip sample. If a later heartbeat is acknowledged first, the timed one is discarded as lost.
+    /// Records the round-trip time if the peer acknowledges the heartbeat that is being timed. If the peer acknowledges
+    /// a later heartbeat first, the timed heartbeat counts as lost, and nothing is recorded.
     pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
         let peer = self.of(from);
         let is_acked_or_lost = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;

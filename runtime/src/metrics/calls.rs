@@ -48,15 +48,16 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
         durations.push((labels, Latency(counts.durations.clone())));
     }
     let registry = Registry::default();
-    let help = "Calls of etcd clients that have started, by gRPC or JSON. A method appears with its first call";
+    let help = "Started calls of etcd clients, over gRPC or JSON. A method is listed once it has been called";
     registry.add("grpc_server_started_total", help, LabeledSeries(started));
-    let help = "Calls of etcd clients that have ended. One with an oversized or broken gRPC frame counts as `Canceled`";
+    let help = "Completed calls of etcd clients. A call with an oversized or broken gRPC frame counts as `Canceled`";
     registry.add("grpc_server_handled_total", help, LabeledSeries(ended));
     let help = "Time from the start of a call to its end, without the time to encode and send the last reply";
     registry.add("grpc_server_handling_seconds", help, LabeledSeries(durations));
 
     let counter = |name, count: u64, help| registry.add(name, help, ConstCounter::new(count));
-    let help = "Writes and transactions of etcd clients that timed out, were cancelled, or met overload or no leader";
+    let help =
+        "Writes and transactions of etcd clients that failed by timeout, cancellation, overload or lack of a leader";
     counter("etcd_server_proposals_failed_total", calls.failed_writes, help);
     counter(
         "etcd_network_client_grpc_received_bytes_total",

@@ -42,17 +42,17 @@ impl GatewayMetrics {
             responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
             compactions: metrics.declare(
                 "ios_automatic_compactions_total",
-                "Compactions by this member. With the cause `memory`, the history is shorter than `history_time`",
+                "Compactions by this member. The cause `memory` means that the history is shorter than `history_time`",
                 Family::default(),
             ),
             refusals: metrics.declare(
                 REFUSALS_METRIC,
-                "Calls and watches of etcd clients that have failed at a limit. Most labels are the names of settings",
+                "Calls and watches of etcd clients that failed because of a limit. Most label values name a setting",
                 Family::default(),
             ),
             reload_failures: metrics.counter(
                 "ios_tls_reload_failures_total",
-                "Grows each second while the changed TLS files cannot be loaded. The old ones stay in use",
+                "Increases every second while changed TLS files cannot be loaded. The old certificates stay in use",
             ),
         }
     }

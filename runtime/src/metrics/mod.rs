@@ -14,7 +14,7 @@
 //! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
 //!
 //! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
-//! exists only if Ios has a true counterpart.
+//! exists only if Ios has a quantity with the same meaning as in etcd.
 
 mod calls;
 mod gateways;
@@ -42,7 +42,8 @@ use std::{
 
 pub(crate) type Gauge = gauge::Gauge<u64, AtomicU64>;
 
-/// The metrics of one member. Clones share them, on any thread. Only declaring and rendering take the lock.
+/// The metrics of one member. Clones share the same metrics, and can be used on any thread. The lock is taken only to
+/// declare a metric or to render the page.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registry(Arc<Mutex<registry::Registry>>);
 

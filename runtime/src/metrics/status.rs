@@ -16,7 +16,7 @@ const TABLE: &[Row] = &[
     ("ios_member_id", |it| it.report.status.node.0.into(), "The id of this member"),
     ("ios_member_starts_total", |it| it.report.status.incarnation.0, "Starts of this member on its data directory"),
     ("ios_members", |it| it.report.status.members.len() as u64, "Members of the cluster"),
-    ("ios_peers_connected", peers_connected, "Other members that this one is connected to"),
+    ("ios_peers_connected", peers_connected, "Other members to which this member is connected"),
     ("ios_addresses_checksum", addresses_checksum,
         "A checksum of the addresses of all members. It should be equal at all members"),
     ("ios_has_leader", |it| it.report.status.leader.is_some().into(), "1 if this member leads or follows a leader"),
@@ -29,7 +29,7 @@ const TABLE: &[Row] = &[
     ("ios_last_log_index", |it| it.report.status.last.0, "The last log index that this member stores"),
     ("ios_log_entries", |it| it.report.kept.used, "Entries in the log"),
     ("ios_log_entries_limit", |it| it.report.kept.limit,
-        "Entries at which the leader refuses writes until a snapshot is complete: the setting `length`"),
+        "The setting `length`. With this many log entries, the leader refuses writes until a snapshot is complete"),
     ("ios_log_entries_missing", |it| it.report.status.unknown,
         "Log entries that the disk lost and that are still to be fetched from other members"),
     ("ios_log_incomplete", |it| it.report.status.log_incomplete.into(),
@@ -40,14 +40,14 @@ const TABLE: &[Row] = &[
     ("ios_leases", |it| it.report.usage.leases, "Leases in the store"),
     ("ios_state_bytes", |it| it.report.usage.state.used, "Memory of all keys, values and leases"),
     ("ios_state_quota_bytes", |it| it.report.usage.state.limit,
-        "The quota `max_state_bytes`, above which this member refuses growth; 0 if there is none"),
+        "The quota `max_state_bytes`, above which this member refuses writes that add data; 0 if there is none"),
     ("ios_history_bytes", |it| it.report.usage.history.used, "Memory of earlier versions of keys"),
     ("ios_history_limit_bytes", |it| it.report.usage.history.limit,
         "The size at which the oldest versions are compacted"),
 
     ("ios_sessions", |it| it.report.status.sessions, "Open sessions of clients, in the whole cluster"),
     ("ios_requests_queued", |it| it.report.queued.used,
-        "Writes that wait for a log index. It stays above zero only under overload"),
+        "Writes that wait for a log index. This number stays above zero only under overload"),
     ("ios_client_connections", |it| it.report.host.clients.used,
         "Client connections at all addresses, out of `clients_max`"),
     ("ios_client_buffer_bytes", |it| it.report.host.client_memory.used,
@@ -61,7 +61,7 @@ const TABLE: &[Row] = &[
         "1 if the data directory accepts writes; 0 if its disk is full, read-only or hangs, or the directory is gone"),
     ("ios_data_directory_gone", |it| matches!(it.report.host.storage, Storage::Gone(_)).into(),
         "1 if the data directory was deleted, replaced or unmounted. The member's data is then in memory only, so do \
-         not stop it before others have the data"),
+         not stop the member before other members have the data"),
     ("ios_disk_free_bytes", |it| it.report.host.disk.limit.saturating_sub(it.report.host.disk.used),
         "Free space of the file system that holds the data directory"),
     ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
@@ -108,7 +108,7 @@ impl Diagnostics {
         let label = |role: Role| if role == Role::PreCandidate { "pre_candidate" } else { role.name() };
         registry.labeled("ios_role", help, "role", Role::ALL.map(|role| (label(role), flag(role == status.role))));
         let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
-        let help = "1 while the member has the condition with this name, such as `disk-full`. The runbook lists them";
+        let help = "1 while the member has the named condition, such as `disk-full`. The runbook lists all conditions";
         registry.labeled("ios_condition", help, "name", conditions);
 
         let leader = ConstGauge::new(status.leader.map_or(-1, |leader| i64::from(leader.0)));
@@ -116,15 +116,15 @@ impl Diagnostics {
         let time = ConstGauge::new(host.unix_ns as f64 / 1e9);
         registry.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
-        let help = "The Unix time at which the certificate in use expires, or an intermediate one; `+Inf` without TLS";
+        let help = "The earliest expiry in the certificate chain in use, as a Unix time; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
         let (backup, now) =
             (report.usage.backup.filter(|it| it.time.is_known()), iosdb_core::UnixTime::from_nanos(host.unix_ns));
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
-        // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make them
-        // fire.
+        // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make those
+        // alerts fire.
         let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);
         let help = "The quota `max_state_bytes`; `+Inf` if there is none";
         registry.add("etcd_server_quota_backend_bytes", help, ConstGauge::new(quota));

@@ -1,4 +1,4 @@
-//! The lists of connections and watches.
+//! The lists of connections and watches that `ios clients` shows.
 
 use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
 use crate::{seam::ConnectionStatus, survey::Parts};
@@ -9,17 +9,18 @@ use iosdb_store::{Keys, Watch};
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The maximum number of connections, and of watches, in a member's answer. The answer must fit into the header of a
-/// frame.
+/// The maximum number of connections, and of watches, in a member's answer to the survey. The limit is needed
+/// because the answer must fit into the header of a frame.
 const ROWS_MAX: usize = 500;
 
+/// This member's part of the survey: the encoded lists of those connections and watches that `viewer` may see.
 pub(crate) fn part<'w>(
     mut connections: Vec<ConnectionStatus>,
     watches: impl Iterator<Item = WatchStatus<'w>>,
     viewer: &Viewer<'_>,
 ) -> Vec<u8> {
-    connections.retain(|connection| viewer.sees(connection.caller.borrowed()));
-    let mut watches: Vec<_> = watches.filter(|watch| viewer.sees(watch.caller.borrowed())).collect();
+    connections.retain(|connection| viewer.may_see(connection.caller.borrowed()));
+    let mut watches: Vec<_> = watches.filter(|watch| viewer.may_see(watch.caller.borrowed())).collect();
     let (connection_count, watch_count) = (connections.len() as u64, watches.len() as u64);
     // The node sees an etcd watch on an internal connection of the gateway, not on the client's connection. So
     // watches are matched to clients by the caller's address.
@@ -35,6 +36,7 @@ pub(crate) fn part<'w>(
     ClientsResponse { connections, watches, connection_count, watch_count, missing: Vec::new() }.encode_to_vec()
 }
 
+/// Merges the parts of all members into one encoded response.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     let mut all = ClientsResponse::default();
     all.missing = decode_parts(parts, |member, part: ClientsResponse| {

@@ -1,9 +1,9 @@
-//! Counts the requests that reach the node, by client and by prefix. The requests of all protocols and all threads pass
-//! through here.
+//! Counts the requests that reach the node, by client and by key prefix. The requests of all protocols and all threads
+//! pass through here.
 //!
-//! Three counts of a client include every request: requests, writes and received bytes. For the other counts, the meter
-//! must *follow* a request: decode it, and remember it until its response. Following every request of a busy client
-//! would be too slow, so those counts are estimated from a random sample.
+//! For each client, the counts of requests, writes and received bytes include every request. For the other counts, the
+//! meter must *follow* a request: decode it, and remember it until its response is sent. Following every request of a
+//! busy client would be too slow, so those counts are estimated from a random sample.
 
 use super::{shortened, sketch::Sketch};
 use hashbrown::HashTable;
@@ -71,6 +71,7 @@ struct Window {
 struct Followed {
     /// A hash of the connection and of the [`RequestKey`].
     id: u64,
+    /// The hash that identifies the client in [`Window::clients`].
     client: u64,
     sample: Arc<Sample>,
     /// How many requests this request represents in the counts: 1, or [`SAMPLE_WEIGHT`] if it was sampled.
@@ -79,7 +80,8 @@ struct Followed {
 }
 
 pub(crate) struct Meter {
-    /// Unknown to clients, so that they cannot choose their bucket or evade the sample.
+    /// The seed of all hashes. It is secret, so that clients cannot choose their bucket in a [`Sketch`] or avoid being
+    /// sampled.
     seed: u64,
     now: Time,
     started_at: Time,
@@ -143,8 +145,9 @@ impl Meter {
             let (_, counts) = prefixes.add(hash, request.weight, || (prefix.into(), Counts::default()));
             counts.add_requests(request.weight, is_write, bytes);
         }
-        // Only a request with a payload replaces the request that represents the client. Otherwise a short-lived client
-        // would be represented by its last request, which only concerns its session and says nothing about its work.
+        // Each client is represented by one recent request, which is replaced only by a request with a payload.
+        // Otherwise a short-lived client would be represented by its last request, which only concerns its session and
+        // says nothing about its work.
         if let Some((recent, _)) = clients.get_mut(request.client).filter(|_| bytes > 0) {
             *recent = request.sample.clone();
         }
@@ -153,8 +156,8 @@ impl Meter {
         }
     }
 
-    /// Counts a response. For the tag of a watch on this connection, `watcher` returns the caller who opened that
-    /// watch.
+    /// Counts a response. The function `watcher` maps the tag of a watch on this connection to the caller who opened
+    /// that watch.
     #[inline]
     pub(crate) fn count_response<'c>(
         &mut self,
@@ -217,8 +220,9 @@ impl Meter {
         }
     }
 
-    /// Of the followed requests that were answered since the last call, the one that probably took longest. A range
-    /// request ranks above any other request. Among requests of equal rank, the one with the longest reply wins.
+    /// Returns the request that probably took longest, among the followed requests that were answered since the last
+    /// call. A range request ranks above any other request. Among requests of equal rank, the one with the longest
+    /// reply wins.
     pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
         self.heaviest.take().map(|(sample, _)| sample)
     }
@@ -288,8 +292,8 @@ impl Sample {
 
     fn of(ClientRequest { caller, body, .. }: &ClientRequest) -> Self {
         match body {
-            // The member is itself the caller when it checks a password or a token for a client whose user is not known
-            // yet.
+            // A request whose caller is the member itself is a login: the member checks a password or a token for a
+            // client whose user is not known yet.
             _ if caller.borrowed().principal() == Principal::Member => Self::new(caller, None, "login"),
             Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload),
             Body::Watch { payload, .. } => Self::new(caller, Summary::of_watch(payload), "watch"),
@@ -298,7 +302,7 @@ impl Sample {
         }
     }
 
-    /// A request about a session has an empty payload.
+    /// Describes a request by its payload. An empty payload means a request that only manages a session.
     pub(crate) fn of_payload(caller: &Caller, payload: &[u8]) -> Self {
         Self::new(caller, Summary::of_request(payload), if payload.is_empty() { "session" } else { "unknown" })
     }
@@ -307,8 +311,8 @@ impl Sample {
         self.key.as_ref().map(|key| key.escape_ascii().to_string())
     }
 
-    /// The prefixes under which the request is counted. If its key has no prefix that ends a level (see [`levels`]),
-    /// the request is counted under the empty prefix.
+    /// The prefixes under which the request is counted. If [`levels`] finds no prefix in the request's key, the request
+    /// is counted under the empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
             let mut levels = levels(key, 0).take(LEVELS_MAX);

@@ -22,13 +22,14 @@ use iosdb_gateway::messages::iospb::MissingMember;
 use iosdb_store::{Keys, Watch};
 use prost::Message;
 
-/// Longer keys are shortened.
+/// The maximum length of a key in the usage data. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 128;
 
-/// The rights of the caller of a survey.
+/// The caller who has asked for the usage data. The caller's rights decide which rows are shown.
 pub(crate) struct Viewer<'a> {
     user: Option<&'a str>,
     may_monitor: bool,
+    /// Tells whether the caller may perform an action.
     may: &'a dyn Fn(Action<'_>) -> bool,
 }
 
@@ -39,16 +40,16 @@ impl<'a> Viewer<'a> {
     }
 
     /// Whether the viewer may see the activity of `client`.
-    fn sees(&self, client: CallerRef<'_>) -> bool {
+    fn may_see(&self, client: CallerRef<'_>) -> bool {
         self.may_monitor || self.user.is_some() && self.user == client.user()
     }
 
-    fn reads(&self, keys: Keys<'_>) -> bool {
+    fn may_read(&self, keys: Keys<'_>) -> bool {
         (self.may)(Action::Watch(&Watch::new(keys).to_bytes()))
     }
 
-    fn reads_prefix(&self, prefix: &[u8]) -> bool {
-        self.reads(Keys::with_prefix(prefix, b"", &mut Vec::new()))
+    fn may_read_prefix(&self, prefix: &[u8]) -> bool {
+        self.may_read(Keys::with_prefix(prefix, b"", &mut Vec::new()))
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! The hash of an item selects a bucket, and each bucket runs the Space-Saving algorithm: a new item replaces the
 //! lightest one, and inherits its weight. So an item with more than an eighth of the weight of its bucket is always
-//! present. With evenly spread hashes, that threshold is about a thousandth of the stream. A new item does not inherit
-//! the value of the item that it replaces, so no item is blamed for the traffic of another.
+//! present. With evenly spread hashes, that threshold is about a thousandth of the stream.
+//!
+//! Each item also has a *value*, in which the caller keeps its own counters. A new item does not inherit the value of
+//! the item that it replaces, so no item is blamed for the traffic of another.
 
 const BUCKETS: usize = 128;
 const BUCKET_SIZE: usize = 8;
@@ -29,7 +31,8 @@ fn bucket(hash: u64) -> std::ops::Range<usize> {
 }
 
 impl<V> Sketch<V> {
-    /// Adds to the weight of an item, and returns its value. `new` makes the value of an item that is not present.
+    /// Adds `weight` to the item with this hash, and returns the item's value. If the item is not present yet, `new`
+    /// creates its value.
     #[inline]
     pub(super) fn add(&mut self, hash: u64, weight: u64, new: impl FnOnce() -> V) -> &mut V {
         let slot = self.find(hash).unwrap_or_else(|| {

@@ -13,8 +13,8 @@ fn at(ms: u64) -> Time {
     Time::ZERO + Span::millis(ms)
 }
 
-/// Counts a request and its response on the connection of `port`. The response is sent at 2 ms. It has 10 bytes, or is
-/// `refusal` if that is set.
+/// Counts a request and its response on the connection of `port`. The response is sent at the time 2 ms. It is
+/// `refusal` if one is given, and otherwise a read result of 10 bytes.
 fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, refusal: Option<Refusal>) {
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
@@ -27,10 +27,12 @@ fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>,
     meter.count_response(at(2), connection, &response, |_| None);
 }
 
-/// The merged result of a cluster of `members` members, each of which reports the counts of `meter`.
-fn top_of(meter: &mut Meter, now: Time, members: u8) -> TopResponse {
+/// The merged result of a cluster in which each member reports the counts of `meter`. The result has rates per minute,
+/// so at 6 s they are ten times the counts.
+fn top_of(meter: &mut Meter, now: Time, member_count: u8) -> TopResponse {
     let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true));
-    TopResponse::decode(&top::merge((0..members).map(|id| (NodeId(id), Ok(part.clone()))).collect())[..]).unwrap()
+    let parts = (0..member_count).map(|id| (NodeId(id), Ok(part.clone()))).collect();
+    TopResponse::decode(&top::merge(parts)[..]).unwrap()
 }
 
 #[test]

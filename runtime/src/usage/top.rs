@@ -1,4 +1,4 @@
-//! The busiest clients and prefixes.
+//! The data of `ios top`: the busiest clients and key prefixes.
 
 use super::{
     KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first,
@@ -16,15 +16,17 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// The maximum number of clients, and of prefixes, in an answer.
 const ROWS_MAX: usize = 200;
 
+/// This member's encoded answer to the survey, with only the rows that `viewer` may see.
 pub(crate) fn part(Totals { span, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
-    let clients = clients.iter().filter(|(recent, _)| viewer.sees(recent.caller.borrowed()));
+    let clients = clients.iter().filter(|(recent, _)| viewer.may_see(recent.caller.borrowed()));
     let clients = clients.map(|(recent, counts)| client(recent, rates(counts, *span), viewer));
-    let prefixes = prefixes.iter().filter(|(prefix, _)| viewer.reads_prefix(prefix));
+    let prefixes = prefixes.iter().filter(|(prefix, _)| viewer.may_read_prefix(prefix));
     let prefixes = prefixes
         .map(|(prefix, counts)| TopPrefix { prefix: prefix.clone().into(), traffic: Some(rates(counts, *span)) });
     encode_busiest(TopResponse { clients: clients.collect(), prefixes: prefixes.collect(), missing: Vec::new() })
 }
 
+/// Adds up the answers of all members, and returns the encoded result.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     let (mut clients, mut prefixes) = (BTreeMap::new(), BTreeMap::<Bytes, Traffic>::new());
     let missing = decode_parts(parts, |member, part: TopResponse| {
@@ -60,16 +62,19 @@ fn encode_busiest(mut response: TopResponse) -> Vec<u8> {
     response.encode_to_vec()
 }
 
+/// The sort key of a row. More traffic gives a lower rank, so the busiest row comes first.
 fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
     Reverse(traffic.map(|traffic| (traffic.requests, traffic.sent_bytes)))
 }
 
+/// The row of one client. `recent` is one of the client's recent requests.
 fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     let caller = recent.caller.borrowed();
     // A key of `KEY_BYTES_MAX` bytes may have been truncated. The real key is then unknown, so the viewer needs the
     // right to read all keys with that prefix.
-    let is_readable =
-        |key: &&[u8]| if key.len() < KEY_BYTES_MAX { viewer.reads(Keys::One(key)) } else { viewer.reads_prefix(key) };
+    let is_readable = |key: &&[u8]| {
+        if key.len() < KEY_BYTES_MAX { viewer.may_read(Keys::One(key)) } else { viewer.may_read_prefix(key) }
+    };
     TopClient {
         user: or_empty(caller.user()),
         address: or_empty(caller.address().map(|address| address.ip())),
@@ -81,6 +86,7 @@ fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     }
 }
 
+/// Converts the counts of a period of length `span` to rates per minute.
 fn rates(counts: &Counts, span: Span) -> Traffic {
     // Divide by at least one second. Otherwise a single request right after the member's start would look like a flood.
     let span_ms = (span.0 / 1_000_000).max(1000);

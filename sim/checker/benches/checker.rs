@@ -1,9 +1,10 @@
 //! Benchmark of the checker: `cargo bench --workspace --bench checker [-- DIR] [--against TSV]`.
 //!
 //! The benchmark reads the histories in a directory, or generates a few. For each history, it prints two median times.
-//! The first is the time to search for an order of the operations. The second also includes the proof: the order is
-//! replayed, or a small contradiction is confirmed. Two more measurements follow: the replay of a million operations in
-//! the order of their execution, and a check of 5,000 operations by 40 clients, where 1% of the outcomes are unknown.
+//! The first is the time to search for a linearization of the operations. The second ("certified") also includes the
+//! time to verify the result: the checker replays the linearization, or confirms a small counterexample. Two more
+//! measurements follow: the replay of a million operations in the order of their execution, and a check of 5,000
+//! operations by 40 clients, where 1% of the outcomes are unknown.
 //!
 //! `--against` names a TSV file with the results of another checker. Its columns are the file name without extension,
 //! the number of operations, and one or more times in microseconds. The smallest time of each line is used.
@@ -58,7 +59,7 @@ fn median_micros(rounds: usize, mut run: impl FnMut()) -> f64 {
 }
 
 fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) {
-    println!("{:<16}{:>6}  {:<8}{:>11}{:>14}{:>12}", "history", "ops", "verdict", "us", "certified us", "of other");
+    println!("{:<16}{:>6}  {:<8}{:>11}{:>14}{:>12}", "history", "ops", "verdict", "us", "certified us", "vs. other");
     let (mut log_sum, mut ratios) = (0.0, Vec::new());
     for (name, history) in histories {
         let mut verdict = "";

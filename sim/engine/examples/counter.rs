@@ -64,7 +64,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Random runs of large clusters.
     let failure = simulation.find(0..10_000).ok_or("no seed fails")?;
-    let small = simulation.shrink(&failure.scenario).ok_or("it does not fail again")?;
+    let small = simulation.shrink(&failure.scenario).ok_or("the scenario does not fail again")?;
     println!("seed {}, {}\n\n{}", failure.seed, small.violation, small.scenario);
     std::fs::write("counter.html", simulation.diagram(&small.scenario))?;
 

@@ -5,8 +5,8 @@
 //! a shared sequence, so removing one event from a scenario leaves every other decision unchanged. That is why a
 //! failing scenario can be reduced line by line and edited by hand.
 //!
-//! The hash is one folded multiplication per word (the idea of wyhash). A decision costs a few nanoseconds, a tenth of
-//! the cost of a cryptographic generator.
+//! Like wyhash, the hash uses one folded multiplication per word. A decision costs a few nanoseconds, a tenth of the
+//! cost of a cryptographic generator.
 
 use iosdb_core::Span;
 
@@ -36,6 +36,7 @@ pub enum Stream {
     Rot,
     /// The random seed that a node gets at its start.
     NodeSeed,
+    /// The random id of a disk.
     DiskNonce,
     /// The member that a client contacts first.
     Endpoint,
@@ -59,9 +60,10 @@ pub enum Stream {
     Backpressure,
     /// Which keys a watch covers, when it begins, and how fast its events are consumed.
     Watch,
-    /// Which member crashes once the stable members have been repaired, and how.
+    /// The extra crash in the liveness phase: which stable member crashes, and how. The stable members are those whose
+    /// other faults have ended, and that must complete all work in that phase.
     LastCrash,
-    /// When a client claims the lock, how long it waits for the lock, and how long it holds it.
+    /// When a client requests the lock, how long it waits for the lock, and how long it holds it.
     Claim,
     /// The contents of a request to a service other than the store.
     Request,
@@ -69,13 +71,13 @@ pub enum Stream {
     Transfer,
     /// Whether a member starts with an older software version.
     SoftwareVersion,
-    /// Whether an operator forces a change.
+    /// Whether an operator forces a change of the configuration.
     Force,
     /// The timing of etcd clients, and the members that they connect to.
     Etcd = 64,
     /// When a member is audited, and which one.
     Audit = 80,
-    /// Which drills follow a run.
+    /// Which drills (scripted tests on a separate small cluster) take place after a run.
     Drill,
     /// The error of a wall clock.
     WallClock,

@@ -8,7 +8,7 @@ use iosdb_core::Span;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How a leader fails. Its peers and clients notice a crash at once, and a power loss only by their timeouts.
+/// How a leader fails. Its peers and clients notice a crash at once. They notice a power loss only after a timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderFault {
     Crash,
@@ -29,7 +29,8 @@ pub enum Milestone {
 pub struct Sample {
     /// The name of the measurement in reports.
     name: &'static str,
-    /// Rounded down to two significant digits, so that the histogram of a sweep stays small.
+    /// The duration in hundredths of an election timeout. It is rounded down to two significant digits, so that the
+    /// histogram of a sweep stays small.
     hundredths: u64,
 }
 

@@ -38,14 +38,14 @@ oracles! {
     Acceptance = "acceptance",
     /// An acceptance is durable before it is acknowledged or counted.
     Durability = "durability",
-    /// Everything durable is recovered after a restart and reported in every promise, at least as an entry with
+    /// Every durable entry is recovered after a restart and reported in every promise, if only as an entry with
     /// unknown content. A cluster rebuilt from the disks of a phase 1 quorum has every chosen batch.
     Recovery = "recovery",
     /// If a batch is chosen in one view, or could still be chosen there, every later view proposes the same batch.
     Agreement = "agreement",
     /// A batch that a node treats as committed was really chosen, judging by the durable acceptances.
     Commit = "commit",
-    /// Commit indexes cover only chosen prefixes.
+    /// Every index up to a node's commit index is chosen.
     Floor = "floor",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
     Leadership = "leadership",
@@ -55,19 +55,20 @@ oracles! {
     /// all earlier entries are durable on that member and known to be committed. Only the epoch's voters vote, and a
     /// new disk numbers its requests above those of the disk that it replaces.
     Epoch = "epoch",
-    /// Nothing is proposed beyond the chosen prefix plus the window, or re-proposed beyond the new leader's window.
+    /// No proposal is more than one window ahead of the chosen prefix. A new leader re-proposes nothing beyond its own
+    /// window.
     Window = "window",
-    /// With index exclusivity, no index ever carries two different client batches.
+    /// If the setting `index_exclusivity` is on, no index ever carries two different client batches.
     Exclusivity = "exclusivity",
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
-    /// leader with a lease, while no phase 1 quorum has promised a higher view; or a participant that has learned the
-    /// last log index of a phase 1 quorum.
+    /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that
+    /// has learned where the logs of a phase 1 quorum end.
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     /// A closed session stays closed.
     Once = "once",
-    /// Log time never decreases and never runs ahead of real time by more than the clocks' rate error.
+    /// Log time never decreases, and never runs further ahead of real time than clock drift allows.
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
@@ -85,8 +86,8 @@ oracles! {
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
     /// correctly which keys it has written.
     Undo = "undo",
-    /// Every reply of the store, every refusal for its quota or an alarm, and the state of every member agree with a
-    /// naive model that executes the same log.
+    /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every refusal
+    /// due to the quota or to an alarm, and the state of every member.
     Model = "model",
     /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
     /// caller that has the right is never denied. A session and a lease serve only their owner, and a token is valid at
@@ -96,21 +97,22 @@ oracles! {
     /// never takes effect.
     Linearizability = "linearizability",
     /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
-    /// serializable, that revision is not older than the call. Every error has a cause.
+    /// serializable, that revision is not older than the revision at the start of the call. A call fails only with an
+    /// error that the situation justifies.
     Etcd = "etcd",
-    /// A native client ends each operation by its deadline, sends requests only to identified members, backs off after
-    /// a failure or a refusal, and neither refreshes, abandons nor closes its session early.
+    /// A native client ends each operation by its deadline, sends requests only to members whose identity it has
+    /// checked, and backs off after a failure or a refusal. It does not refresh, abandon or close its session early.
     Client = "client",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",
     /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
-    /// watch, a claim whose turn has come, an observer of an election, the users of an expired lease, and an operator
-    /// who has requested a change.
+    /// watch, a waiter whose turn for a lock, an election or a semaphore has come, an observer of an election, the
+    /// users of an expired lease, and an operator who has requested a configuration change.
     Wakeup = "wakeup",
-    /// After faults have stopped, every operation accepted from a live client finishes.
+    /// After faults have stopped, every accepted operation finishes, provided that its client is still running.
     Liveness = "liveness",
-    /// Load alone causes no election. Nor does it expire a session or lease while the owner keeps refreshing it.
+    /// Load alone never causes an election, and never makes a session or lease expire while its owner refreshes it.
     /// With or without load, a member that hears its leader neither starts nor supports an election.
     Stability = "stability",
     /// Under steady overload, at least half of the bottleneck's capacity goes to writes that are executed in time.
@@ -122,14 +124,14 @@ oracles! {
     Amplification = "amplification",
     /// The memory that a member holds for its peers and clients stays within its budget.
     Memory = "memory",
-    /// Every counter and table of a member equals the one computed from scratch, its disk has no leaked file, and
-    /// its report is true. A watch gets no events without credit.
+    /// Every counter and table of a member equals the value recomputed from scratch. The member's disk has no leaked
+    /// file, and its status report is true. A watch gets no events without flow-control credit.
     Audit = "audit",
-    /// A backup has the keys and leases of its cluster. A restored cluster has them too, repeats no revision or id, and
-    /// refuses the sessions, leases and watches of the old cluster.
+    /// A backup has the keys and leases of its cluster. A restored cluster has them too, reuses no revision or id of
+    /// the old cluster, and refuses the sessions, leases and watches of the old cluster.
     Restore = "restore",
     /// A leader accepts a configuration change if and only if the cluster would stay available. A refused change has no
-    /// effect. Once a change is shown as done, the cluster no longer needs any disk that the change has removed.
+    /// effect. Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
     Change = "change",
     /// A member with a wrong state stops soon after the next comparison of state hashes, and no other member stops.
     Divergence = "divergence",
@@ -193,7 +195,9 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// The text without members, views, indexes and contents, so that one defect gives the same string in every run.
+    /// Identifies the kind of violation: the text without run-specific words (members, views, indexes and contents), so
+    /// that one defect gives the same string in every run.
+    ///
     /// Empty for an oracle that checks a whole run, so that all violations of such an oracle count as the same defect.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {

@@ -43,7 +43,7 @@ macro_rules! counters {
                 match self { $(Counter::$name => CounterKind::$kind,)* }
             }
 
-            /// Whether a campaign should make this counter nonzero. False for counters that should stay zero.
+            /// Whether a sweep should make this counter nonzero. False for counters that should stay zero.
             pub fn should_occur(self) -> bool {
                 !matches!(self, Counter::Invalid | Counter::Undecided)
             }
@@ -57,7 +57,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Messages lost at random or by an override.
+    /// Messages dropped at random, or by an override (a scenario's rule for specific messages).
     MessagesDropped: Fault = "messages_dropped",
     /// Messages delivered twice.
     MessagesDuplicated: Fault = "messages_duplicated",
@@ -69,9 +69,9 @@ counters! {
     FramesDamaged: Fault = "frames_damaged",
     /// Messages lost because their link was at capacity.
     MessagesOverflowed: Fault = "messages_overflowed",
-    /// Messages delayed by a clogged link.
+    /// Messages held back by a clogged link, which delivers them later.
     MessagesStuck: Fault = "messages_stuck",
-    /// Messages delayed because others have priority, or because their link is the slow one.
+    /// Messages delayed because other links have priority, or because their link was chosen to be slow.
     MessagesDeprioritized: Fault = "messages_outranked",
     /// Messages lost to a partition, an isolation or a cut.
     MessagesCutOff: Fault = "messages_cut_off",
@@ -91,7 +91,7 @@ counters! {
     CrashesProcess: Fault = "crashes_process",
     /// Power losses of members.
     CrashesPower: Fault = "crashes_power",
-    /// Members that crashed after the stable members had repaired themselves.
+    /// Crashes of stable members in the liveness phase, after the cluster had repaired itself.
     CrashesAfterRepair: Fault = "last_crashes",
     /// Crashes in the middle of a node's step, before all its outputs were performed.
     CrashesMidStep: Fault = "crashes_mid_step",
@@ -119,21 +119,21 @@ counters! {
     DiskErrors: Fault = "disk_errors",
     /// Files that could not be created or extended on a full disk.
     DiskFullErrors: Fault = "files_without_room",
-    /// Record bodies that rotted.
+    /// Journal records whose body was damaged by bit rot.
     RotBody: Fault = "rot_body",
-    /// Id slots that rotted.
+    /// Id slots (the second copies of record headers) damaged by bit rot.
     RotSlot: Fault = "rot_slot",
-    /// Identity slots that rotted.
+    /// Slots of the identity file damaged by bit rot.
     RotIdentity: Fault = "rot_identity",
-    /// Snapshots that rotted.
+    /// Snapshots damaged by bit rot.
     RotSnapshot: Fault = "rot_snapshot",
-    /// Whole log files that rotted.
+    /// Whole log files damaged by bit rot.
     RotSegment: Fault = "rot_segment",
     /// Disks whose unreadable bytes became readable again.
     DisksMended: Fault = "disks_mended",
     /// Disks that lost everything.
     DisksWiped: Fault = "disks_wiped",
-    /// Disks replaced by an empty one that joined the cluster.
+    /// Disks replaced by an empty disk, which then joined the cluster.
     DisksReplaced: Fault = "disks_replaced",
     /// Disks that lost data they had reported as synced.
     SyncsForgotten: Fault = "syncs_forgotten",
@@ -163,20 +163,20 @@ counters! {
     Inspections: Fault = "inspections",
     /// Members that reported wrong hashes of their state.
     WrongStateHashes: Fault = "states_miscounted",
-    /// Times that all members received a far higher view.
+    /// Times that all members were told of a view far higher than their own.
     ViewsOutbid: Fault = "views_outbid",
-    /// Bursts and open loops of large writes.
+    /// Loads of large writes, sent in one burst or at a fixed rate.
     Loads: Fault = "loads",
     /// Members whose links or disk lost capacity.
     MembersThrottled: Fault = "narrowed",
 
-    /// Rot or a wiped disk that the fault budget did not allow.
+    /// Injections of bit rot and disk wipes that the fault budget did not allow.
     RotRefused: Protocol = "rot_refused",
     /// False sync reports that the fault budget did not allow.
     LiesRefused: Protocol = "lies_refused",
     /// Restores of old copies that the fault budget did not allow.
     CopiesRefused: Protocol = "copies_refused",
-    /// Nodes that stopped themselves because their peers rejected their old copy.
+    /// Nodes that stopped themselves because peers detected that they ran on an old copy of their disk.
     OldCopiesRejected: Protocol = "copies_turned_away",
     /// Pre-votes that members started.
     PreVotes: Protocol = "pre_votes",
@@ -186,7 +186,7 @@ counters! {
     Candidacies: Protocol = "candidacies",
     /// Candidates that became leaders.
     ViewChanges: Protocol = "view_changes",
-    /// Windows opened by new leaders.
+    /// Times that a new leader finished recovery and began to accept new requests.
     WindowsOpened: Protocol = "windows_opened",
     /// Leaders and candidates that gave up their view.
     StepDowns: Protocol = "step_downs",
@@ -212,13 +212,13 @@ counters! {
     Shed: Protocol = "shed",
     /// Transfers of leadership.
     Transfers: Protocol = "transfers",
-    /// Messages with client commands that participants forwarded and leaders accepted.
+    /// Messages with client commands that a follower forwarded and the leader queued.
     Forwards: Protocol = "forwards",
     /// Log indexes that leaders reported for forwarded commands.
     ForwardIndexesReported: Protocol = "forwards_placed",
-    /// Thrifty proposals that were finally sent to all members.
+    /// Proposals sent first to one quorum only (thrifty mode), and later to all members.
     ThriftyWidened: Protocol = "thrifty_widened",
-    /// No-ops that a new leader proposed before its first batch, for index exclusivity.
+    /// No-ops that a new leader proposed before its first batch, because `index_exclusivity` is set.
     GapsFilled: Protocol = "gaps_filled",
     /// Commits implied by an `Accept` for an index one window higher.
     ImplicitCommits: Protocol = "implicit_commits",
@@ -226,9 +226,9 @@ counters! {
     Delegated: Protocol = "delegated",
     /// Proposals moved to another delegate because the first was too slow.
     DelegatesReplaced: Protocol = "delegates_replaced",
-    /// Entries that were unreadable at a start, although their id slot was intact.
+    /// Entries that were unreadable when a node started, although their id slot was intact.
     CorruptEntriesFound: Protocol = "rotten_found",
-    /// Starts that found an incomplete log.
+    /// Node starts that found an incomplete log.
     IncompleteLogsFound: Protocol = "losses_found",
     /// Unknown or missing entries repaired from peers.
     EntriesRepaired: Protocol = "rotten_repaired",
@@ -236,9 +236,9 @@ counters! {
     IncompleteLogsRepaired: Protocol = "losses_repaired",
     /// Snapshots that nodes took of their own state.
     SnapshotsTaken: Protocol = "snapshots_taken",
-    /// Starts from a snapshot.
+    /// Node starts that loaded a snapshot.
     SnapshotsRestored: Protocol = "snapshots_restored",
-    /// Snapshots found to be damaged, at a start or when a peer requested them.
+    /// Snapshots found to be damaged, when a node started or when a peer requested them.
     SnapshotsLost: Protocol = "snapshots_lost",
     /// Snapshot transfers started.
     SnapshotTransfers: Protocol = "snapshot_transfers",
@@ -260,9 +260,9 @@ counters! {
     Ignored: Protocol = "ignored",
     /// Links that a member refused.
     LinksRefused: Protocol = "links_refused",
-    /// Leader reads received.
+    /// Reads that a leader queued until a quorum confirms its leadership.
     LeaderReads: Protocol = "reads_noted",
-    /// Participants' requests for a read index that a leader answered.
+    /// Requests for a read index that a follower sent and the leader answered.
     ReadIndexes: Protocol = "read_indexes",
     /// Quorum reads answered by a phase 1 quorum.
     QuorumReads: Protocol = "quorum_reads",
@@ -280,7 +280,7 @@ counters! {
     WatchEvents: Protocol = "watch_events",
     /// Watches that ended because compaction had removed events before their delivery.
     WatchesCompacted: Protocol = "watches_compacted",
-    /// How often a client got the lock, the leadership or a permit.
+    /// Times that a client acquired a lock, won an election or got a semaphore permit.
     LocksTaken: Protocol = "locks_taken",
     /// Client requests that were executed.
     Executed: Protocol = "executed",
@@ -290,14 +290,14 @@ counters! {
     SessionsExpired: Protocol = "sessions_expired",
     /// Times that a node refused to start because its disk was too damaged.
     OpensRefused: Protocol = "opens_refused",
-    /// Nodes that stopped themselves because of a fault.
+    /// Nodes that stopped themselves because of a disk error.
     Fenced: Protocol = "fenced",
 
     /// Client operations that were answered.
     Answered: Client = "answered",
     /// Client reads that were answered.
     ReadsAnswered: Client = "reads_answered",
-    /// Participant reads answered.
+    /// Quorum reads (read mode `participant`) that were answered.
     ParticipantReads: Client = "participant_reads",
     /// Stale reads answered.
     StaleReads: Client = "stale_reads",
@@ -305,11 +305,11 @@ counters! {
     Retries: Client = "retries",
     /// Refusals that named another leader, or said that no leader is known.
     Redirects: Client = "redirects",
-    /// Client hints that a view change may be due.
+    /// Hints in which a client suggested that a node start an election.
     HintsSent: Client = "hints_sent",
     /// Addresses of members that clients learned from other members.
     AddressesLearned: Client = "addresses_learned",
-    /// Operations that ended as not done.
+    /// Operations that failed and are known to have had no effect.
     NotDone: Client = "not_done",
     /// Operations that ended with an unknown outcome.
     OutcomeUnknown: Client = "outcome_unknown",
@@ -410,7 +410,7 @@ pub struct Outcome {
     pub checks: Checks,
     /// Empty unless the oracle `refinement` is on.
     pub model_steps: StepCounts,
-    /// The durations of the failovers in the calm stretch (see [`Scenario::has_calm_stretch`]).
+    /// The durations of the failovers that were timed at the end of the run (see [`Scenario::has_calm_stretch`]).
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,

@@ -1,7 +1,7 @@
 //! Runs many seeds on several threads and adds up the results. The total does not depend on the order of the runs.
 //!
-//! A [`Campaign`] consists only of sums (even its digest is a sum), so every division of the work among threads, shards
-//! or machines gives the same result.
+//! The total, a [`Campaign`], consists only of sums (even its digest is a sum). So every division of the work among
+//! threads, shards or machines gives the same result.
 
 use crate::{
     choice::{Chooser, Stream, mix},
@@ -35,12 +35,12 @@ const RERUN_PER_MILLION: u32 = 20_000;
 /// Maximum number of runs used to measure the share of time spent in checks.
 const MEASURED_RUNS_MAX: u64 = 64;
 
-/// One part of a range of seeds. The field `of` is the number of parts. This part has the seeds at offsets `index`,
-/// `index + of`, and so on.
+/// One part of a range of seeds. The shard has the seeds at offsets `index`, `index + of`, `index + 2 * of`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shard {
     /// The number of this shard, from 0 to `of - 1`.
     pub index: u64,
+    /// The total number of shards, as in "shard 2 of 5".
     pub of: u64,
 }
 
@@ -158,7 +158,7 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Divides the sweep into chunks with this many runs each.
+    /// Divides the sweep into chunks of at most `runs` runs each.
     pub fn chunks(&self, runs: u64) -> impl Iterator<Item = Sweep> {
         let step = runs.saturating_mul(self.shard.of);
         let Range { start, end } = self.seeds;
@@ -196,14 +196,14 @@ impl Sweep {
                     self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut subtotal);
                 progress(failed);
             }
-            sum.lock().expect("no thread panics while it joins sums").join(subtotal);
+            sum.lock().expect("no thread panics while it adds its subtotal").join(subtotal);
         };
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(work);
             }
         });
-        let mut campaign = sum.into_inner().expect("no thread panics while it joins sums");
+        let mut campaign = sum.into_inner().expect("no thread panics while it adds its subtotal");
         campaign.failures.sort_by_key(|failure| failure.seed);
         campaign.is_complete = !cut_short.into_inner();
         campaign
@@ -266,7 +266,8 @@ pub fn check_determinism(runner: &mut impl Runner, scenario: &Scenario, first: &
     Some(Violation { oracle: Oracle::Determinism, time: first.end_time.min(second.end_time), text })
 }
 
-/// The first event in which two traces differ, which hints at the source of the nondeterminism.
+/// Calls `trace` twice and describes the first event in which the two traces differ. That event hints at the source of
+/// the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
     let (one, other) = (trace(), trace());
     let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();

@@ -1,7 +1,9 @@
-//! The run-time switches of the mutants. In the scratch copy, this file is the module `iosdb_core::mutant`.
+//! The run-time switches of the mutants. The mutants are built in a scratch copy of the workspace, where this file
+//! becomes the module `iosdb_core::mutant`.
 //!
-//! The variable `IOS_MUTANT` holds the number of the active mutant, or `survey`. In a survey no mutant is active, and
-//! each switch records whether it is reached, and how often its mutant would *infect* the run, that is, change a value.
+//! The environment variable `IOS_MUTANT` holds the number of the active mutant, or `survey`. A *survey* is a run in
+//! which no mutant is active (it is unrelated to the surveys among members). In a survey, each switch records whether
+//! it is reached, and how often its mutant would *infect* the run, that is, change a value.
 
 extern crate std;
 

@@ -1,4 +1,5 @@
-//! Runs simulations, and prints one line of JSON for each. In the scratch copy, this file replaces `sim/src/main.rs`.
+//! Runs simulations, and prints one line of JSON for each. This file replaces `sim/src/main.rs` in the scratch copy of
+//! the workspace, which contains the mutants.
 //!
 //! Each argument is a scenario file, or `PROFILE:SEED`. The first violation ends the program.
 

@@ -1,4 +1,6 @@
 //! Builds the simulator and the tests with all mutants, in a scratch copy of the workspace.
+//!
+//! Each mutant is compiled in behind a numbered *switch*, which turns the mutant on at run time.
 
 use crate::{
     mutant::{Mutant, find_all, insert_switches},
@@ -35,8 +37,8 @@ pub struct Executable {
 }
 
 impl<'a> Builder<'a> {
-    /// Prepares to build the mutants with these ids. If the last build in `scratch` had all of them, that build's set
-    /// of mutants is kept, so that a resumed run compiles nothing.
+    /// Prepares to build the mutants with these ids. If the last build in `scratch` included all of them, the builder
+    /// uses the same set of mutants as that build, so that a resumed run compiles nothing.
     pub fn new(root: &'a Path, scratch: &Path, ids: &BTreeSet<&str>) -> Result<Self, String> {
         let tree = Tree::new(root, scratch)?;
         let path = tree.scratch().join(LAST_BUILD_FILE);

@@ -1,5 +1,6 @@
-//! Checks mutants with the tests of their own crate. A survey first runs the tests with no mutant active, and records
-//! which tests each mutant would *infect*. A mutant infects a test if it changes a value during that test.
+//! Checks mutants with the tests of their own crate. First, a *survey* (a baseline pass) runs the tests with no mutant
+//! active, and records which tests each mutant would *infect*. A mutant infects a test if the mutated code computes a
+//! different value than the original code during that test.
 
 use crate::{
     build::Executable,
@@ -47,7 +48,7 @@ impl<'a> CrateTests<'a> {
     }
 
     /// Runs the tests that the mutant infects, and returns the name of the first to fail. Starts no further test once
-    /// `budget_seconds` is spent. Each test is charged the time that it took in the survey.
+    /// `budget_seconds` is spent. The time counted for each test is its duration in the survey.
     pub fn test(&self, mutant: usize, budget_seconds: f64) -> Result<Option<String>, String> {
         let mut spent_seconds = 0.0;
         for test in self.0.iter().filter(|test| test.infecting_mutants.contains(&mutant)) {

@@ -1,4 +1,5 @@
-//! `mutants`: measures how many mechanically made bugs the simulator and the tests catch. See `docs/mutants.md`.
+//! `mutants`: mutation testing. A mutant is a copy of the code with one automatically generated bug. This program
+//! measures how many mutants the simulator and the tests catch. See `docs/mutants.md`.
 //!
 //! The program does not link the simulator, so it can measure any commit.
 
@@ -23,7 +24,7 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Measures how many mechanically made bugs the simulator and the tests catch.
+/// Measures how many automatically generated bugs (mutants) the simulator and the tests catch.
 #[derive(Parser)]
 struct Cli {
     /// The workspace to measure
@@ -51,7 +52,7 @@ enum Command {
     },
     /// Copy a sample without its results, to measure the same mutants in another version of the code
     Repeat { from: PathBuf, to: PathBuf },
-    /// Test the mutants of samples with the simulator, and the survivors with the tests of their own crate
+    /// Test each mutant of the samples with the simulator; if the mutant survives, run the tests of its crate
     Run(RunArgs),
     /// Write sim/MUTANTS.md from sim/mutants/samples/, and the score of fresh.tsv into sim/PLANTED.md
     Report,

@@ -1,4 +1,5 @@
-//! Finds the possible mutants of a source file, and inserts their switches into its text.
+//! Finds the possible mutants of a source file, and inserts a *switch* for each into the file's text. A switch is code
+//! that turns one mutation on at run time.
 
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 use syn::{BinOp, Expr, Lit, Stmt, UnOp, spanned::Spanned, visit, visit::Visit};
@@ -48,9 +49,9 @@ pub struct Mutant {
     switch: Switch,
 }
 
-/// The text that is inserted around an expression, so that its mutation can be turned on at run time. `@` stands for
-/// the module of the switches, `#` for the number of the mutant. The expression itself is not repeated, so switches can
-/// be nested.
+/// The text that is inserted around an expression, so that its mutation can be turned on at run time. In that text, `@`
+/// stands for the module `iosdb_core::mutant`, and `#` for the number of the mutant. A switch does not duplicate the
+/// expression, so switches can be nested.
 #[derive(Clone, Debug)]
 struct Switch {
     prefix: &'static str,
@@ -94,7 +95,8 @@ fn find(file: &str, text: &str) -> Result<Vec<Mutant>, String> {
     Ok(finder.mutants)
 }
 
-/// Inserts the switches of numbered mutants into the text of their file. Every line keeps its number.
+/// Inserts the switches of `mutants` into the text of their file. Each mutant is given with the number that turns it
+/// on. The line numbers of the file do not change.
 pub fn insert_switches(text: &str, mut mutants: Vec<(usize, &Mutant)>) -> String {
     // Outer expressions come first. If one expression has several switches, the switch that replaces the expression's
     // operator is the innermost.
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn every_area_has_mutants_and_one_file_of_each_parses_with_all_its_switches() {
+    fn every_area_has_mutants_and_one_file_per_area_parses_after_inserting_switches() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mutants = find_all(&root).unwrap();
         for (name, folder, _) in AREAS {

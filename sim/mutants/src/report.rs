@@ -8,17 +8,20 @@ use crate::{
 };
 use std::{collections::BTreeMap, path::Path};
 
-/// The name and description of each committed sample. The page lists the survivors of each, except for `before`.
+/// The name and description of each committed sample. The sample `before` was measured first, and the simulator was
+/// then improved where its mutants had survived. The page lists the survivors of every sample except `before`.
 const SAMPLES: [(&str, &str); 3] = [
     ("fresh", "Mutants that were drawn after the work on the survivors of `before`, and run once"),
     ("after", "The mutants of `before`, in later code. Its authors could see which of them had survived"),
     ("before", "Commit 3c2a12ac, in which the simulator did not run the gateway"),
 ];
 
-/// The kinds of reasons in `reasons.txt`. `equivalent` must come first. It means that behaviour is unchanged.
+/// The kinds of reasons in `reasons.txt`. The kind `equivalent`, for a mutant that does not change behaviour, must come
+/// first.
 const REASON_KINDS: [&str; 5] = ["equivalent", "speed", "diagnostics", "harmless", "gap"];
 
-/// The start of the line with the score in `sim/PLANTED.md`. `sim planted` keeps that line.
+/// The start of the line with the score in `sim/PLANTED.md`. The command `sim planted` keeps that line when it
+/// regenerates the file.
 const SCORE_PREFIX: &str = "**Mutation score:**";
 
 const INTRODUCTION: &str = "\
@@ -144,7 +147,8 @@ fn with_score(page: &str, score: &Score) -> String {
     let line = format!(
         "{SCORE_PREFIX} a program drew {} fresh mutants, including {} without any effect. Of the others, \
          the simulator catches {}, and the simulator or the tests of the mutant's crate catch {}: \
-         [the scores](MUTANTS.md). The bugs below say less, because the authors of the oracles chose them.",
+         [the scores](MUTANTS.md). The bugs below are weaker evidence, because the authors of the oracles chose \
+         them.",
         score.total,
         score.equivalent,
         score.share(score.by_simulator),
@@ -161,7 +165,7 @@ mod tests {
     use crate::sample::tests::sample;
 
     #[test]
-    fn score_leaves_out_gone_and_equivalent_mutants_and_replaces_the_old_score() {
+    fn score_leaves_out_vanished_and_equivalent_mutants_and_replaces_the_old_score() {
         let sample = sample(&[
             ("caught: commit in swarm:1", "not run"),
             ("other digests", "caught: a::b"),

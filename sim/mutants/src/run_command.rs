@@ -1,4 +1,7 @@
 //! `mutants run`: builds all mutants of the given samples into one program, and tests each mutant.
+//!
+//! A *sample* is a file that lists mutants and their results. A *survey* is a baseline pass with no mutant active,
+//! which records the runs or tests that each mutant would affect. A *survivor* is a mutant that no simulation caught.
 
 use crate::{
     build::Builder,
@@ -19,7 +22,7 @@ pub struct RunArgs {
     /// The sample files. Each result is saved at once, so the same command resumes an interrupted run
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Survey this many seeds, besides the committed scenarios
+    /// Number of seeds whose runs may be used to catch mutants, besides the committed scenarios
     #[arg(long, value_name = "N", default_value_t = 2000)]
     seeds: u64,
     /// Leave out this scenario, for example because any change of timing can make it fail
@@ -28,7 +31,8 @@ pub struct RunArgs {
     /// Simulate this many events for each mutant. A later run with a larger budget continues with the survivors
     #[arg(long, value_name = "N", default_value_t = 500_000)]
     events: u64,
-    /// Time limit for running a crate's tests on one survivor; no test starts after it. With 0, no tests are built
+    /// Time budget for running a crate's tests on one surviving mutant. Once the budget is spent, no further test
+    /// starts. With 0, no tests are built
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     test_seconds: f64,
     /// The cargo profile of the simulator. `dev` builds in half the time, and runs at a third of the speed
@@ -93,8 +97,8 @@ pub fn run(root: &Path, args: &RunArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the spare rows of a new sample, and updates the line numbers. `find` returns the mutant of a row if
-/// that mutant exists and compiles.
+/// Cuts a new sample down to its size, and updates the line numbers. A new sample has spare rows, because some mutants
+/// do not compile. `find` returns the mutant of a row if that mutant exists and compiles.
 fn prepare_new_sample<'a>(sample: &mut Sample, find: impl Fn(&Row) -> Option<&'a Mutant>) {
     if sample.rows.len() > sample.size {
         sample.rows.retain(|row| find(row).is_some());

@@ -13,13 +13,14 @@ pub enum Verdict {
     /// The mutated code no longer exists, or the mutant no longer compiles.
     Gone,
     NotReached,
-    /// The mutated expression always had the original value.
+    /// The mutated expression always had the same value as the original expression.
     SameValues,
     /// The mutant changed a value in some runs, but the events of those runs stayed the same.
     SameDigests,
     /// The mutant changed the events of a run, but violated no oracle.
     OtherDigests,
-    /// `CAUSE in RUN`, where the cause is the violated oracle, `timeout` or `crash`.
+    /// The mutant made a run fail. The text is `CAUSE in RUN`, where `CAUSE` is `timeout`, `crash`, or the name of the
+    /// violated oracle.
     Caught(String),
 }
 
@@ -123,9 +124,10 @@ impl fmt::Display for Row {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sample {
-    /// The wanted number of mutants. Until the first build, `rows` has spare mutants, because some will not compile.
+    /// The target number of mutants. Until the first build, `rows` has spare mutants, because some will not compile.
     pub size: usize,
-    /// The digest of the survey that the results belong to. It is empty before the first run.
+    /// The digest of the survey that the results belong to; empty before the first run. The survey is a baseline pass
+    /// without mutants, which records the runs that each mutant could affect.
     pub survey_digest: String,
     /// The number of seeds in the survey.
     pub seeds: u64,

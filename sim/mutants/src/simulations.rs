@@ -1,6 +1,6 @@
 //! Tests mutants with the simulator. A mutant *infects* a run if it changes a value during that run. First, a *survey*
 //! performs all runs with no mutant active, and records which runs each mutant would infect. Only those runs are then
-//! repeated with the mutant.
+//! repeated with the mutant. (This survey is unrelated to the surveys among members.)
 
 use crate::{
     process::{self, SURVEY_SECONDS},
@@ -13,13 +13,15 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One seed in this many has the profile `beyond`, as in the long sweeps of `.ci/run full`.
+/// One out of this many seeds runs with the simulator's profile `beyond`, and the others with `swarm`. The long sweeps
+/// of `.ci/run full` use the same ratio.
 const BEYOND_ONE_IN: u64 = 6;
-/// The number of runs in one process. More runs need a longer time limit, and a mutant with an endless loop uses up
-/// the whole limit. So the number is small.
+/// The number of runs in one worker process. It is small, because the time limit of a process grows with its runs, and
+/// a mutant with an endless loop uses up the whole limit.
 const BATCH_RUNS: usize = 16;
 
-/// A line of the worker's output: events, digest, seconds, violated oracle, and infections per reached mutant.
+/// The line that the worker process prints for one run: the number of events, the digest, the duration in seconds, the
+/// violated oracle, and the number of infections for each mutant that the run reaches.
 type WorkerLine = (u64, u64, f64, Option<String>, Vec<(usize, u64)>);
 
 /// A scenario or seed, and its outcome with no mutant active.
@@ -76,8 +78,8 @@ impl Simulations {
         format!("{:016x}", xxh3_64(&bytes))
     }
 
-    /// Repeats runs with the mutant active until one fails or the budget is spent. Skips the first `row.runs` runs
-    /// of the plan, which are already done.
+    /// Repeats runs with the mutant active until one fails or the budget is spent. Records the verdict in `row`.
+    /// Skips the first `row.runs` runs of the [`plan`], which an earlier call has already done.
     pub fn test(&self, mutant: usize, budget_events: u64, row: &mut Row) -> Result<(), String> {
         let plan = plan(&self.runs, mutant, budget_events);
         if row.verdict == Verdict::Pending {

@@ -34,6 +34,6 @@ fn check(arguments: &[&str]) -> Result<(), String> {
     if arguments == ["--counterexamples"] {
         println!("\n{}", counterexamples.join("\n"));
     }
-    println!("the proof fails without any one of the {} guards", counterexamples.len());
+    println!("the proof fails if any one of the {} guards is removed", counterexamples.len());
     Ok(())
 }

@@ -22,7 +22,7 @@ pub struct Model {
     pub lemmas: Vec<Named>,
     /// Each theorem follows from the invariants and the lemmas.
     pub theorems: Vec<Named>,
-    /// For each attempt to find an example, the size of each sort.
+    /// The sizes to try in the search for an example. Each element is one attempt, and gives the size of each sort.
     pub example_sizes: Vec<Vec<usize>>,
     /// Constraints that make examples plausible. No proof assumes them.
     pub example_rules: Vec<Named>,
@@ -74,7 +74,7 @@ pub struct Action {
     /// The conditions of all updates read the state before the action. If two updates affect one tuple, the later one
     /// wins.
     pub updates: Vec<Update>,
-    /// Like `updates`, but only the proof needs them.
+    /// The updates of ghost state, which only the proof reads.
     pub ghost_updates: Vec<Update>,
 }
 
@@ -143,7 +143,7 @@ impl Model {
         }
     }
 
-    /// The words of `symbol`, with `arguments` in the place of its parameters.
+    /// The English phrase of `symbol` ([`Symbol::words`]), with `arguments` in the place of its parameters.
     pub fn sentence(&self, symbol: SymbolId, arguments: &[String]) -> String {
         let Symbol { parameters, words, .. } = &self.symbols[symbol];
         let replace = |piece: &str| {

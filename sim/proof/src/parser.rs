@@ -1,4 +1,5 @@
-//! Reads the text of a model, and checks its sorts. The header of `protocol.model` describes the language.
+//! Reads the text of a model, and checks its sorts (the logician's word for types). The header of `protocol.model`
+//! describes the language.
 
 use crate::model::{Action, Formula, Model, Named, Sort, SortId, Symbol, SymbolId, Term, Update, Variable, VariableId};
 use std::{collections::BTreeMap, mem};
@@ -14,7 +15,7 @@ pub fn parse(text: &str) -> Result<Model, String> {
     Ok(parser.model)
 }
 
-/// The tokens with their line numbers, in reverse order.
+/// The tokens with their line numbers, in reverse order, so that `pop` yields the next token.
 fn tokens(text: &str) -> Vec<(usize, &str)> {
     let mut tokens = Vec::new();
     for (line, mut rest) in (1..).zip(text.lines().map(str::trim)) {
@@ -42,7 +43,7 @@ struct Parser<'a> {
     tokens: Vec<(usize, &'a str)>,
     line: usize,
     model: Model,
-    /// The name of a variable determines its sort.
+    /// The sort of each variable name. A `sort` declaration lists the names that variables of that sort may have.
     sorts_of_variables: BTreeMap<&'a str, SortId>,
     definitions: BTreeMap<&'a str, (Vec<VariableId>, Formula)>,
     scope: Vec<VariableId>,
@@ -61,6 +62,7 @@ impl<'a> Parser<'a> {
         token
     }
 
+    /// Consumes the next token if it equals `token`, and returns whether it did.
     fn take(&mut self, token: &str) -> bool {
         self.peek() == token && self.next() == token
     }
@@ -75,6 +77,7 @@ impl<'a> Parser<'a> {
         if found.starts_with(is_in_name) { Ok(found) } else { Err(format!("expected a name, found `{found}`")) }
     }
 
+    /// Parses a name that is not declared yet.
     fn new_name(&mut self) -> Parsed<&'a str> {
         let name = self.name()?;
         let is_taken = self.symbol(name).is_some()
@@ -137,10 +140,11 @@ impl<'a> Parser<'a> {
 
     fn known_sort(&mut self) -> Parsed<SortId> {
         let name = self.name()?;
-        self.model.sorts.iter().position(|sort| sort.name == name).ok_or(format!("`{name}` is no sort"))
+        self.model.sorts.iter().position(|sort| sort.name == name).ok_or(format!("`{name}` is not a sort"))
     }
 
-    /// Parses the sizes of the sorts for one attempt to find an example. A sort that is not listed has size 1.
+    /// Parses the sizes of the sorts for one attempt to find an example. The size of a sort is its number of values.
+    /// A sort that is not listed has size 1.
     fn sizes(&mut self) -> Parsed<()> {
         let mut sizes = vec![1; self.model.sorts.len()];
         for (size, sort) in self.list(",", |parser| Ok((parser.next(), parser.known_sort()?)))? {
@@ -210,6 +214,7 @@ impl<'a> Parser<'a> {
         Ok(Update { relation, arguments, variables: self.scope.split_off(outer_scope_length), condition, adds })
     }
 
+    /// Parses `NAME: FORMULA` or `NAME using NAMES: FORMULA`.
     fn named(&mut self) -> Parsed<Named> {
         let name = self.name()?.to_owned();
         let using = if self.take("using") { self.list(",", Self::name)? } else { Vec::new() };
@@ -217,7 +222,7 @@ impl<'a> Parser<'a> {
         Ok(Named { name, formula: self.formula()?, using: using.into_iter().map(str::to_owned).collect() })
     }
 
-    /// A named formula that holds for all values of its free variables.
+    /// Parses a named formula that holds for all values of its free variables.
     fn statement(&mut self) -> Parsed<Named> {
         self.free = Some(Vec::new());
         let Named { name, formula, using } = self.named()?;
@@ -239,6 +244,7 @@ impl<'a> Parser<'a> {
         Ok(self.model.variables.len() - 1)
     }
 
+    /// Parses the name of a new variable, and adds the variable to the scope.
     fn bind(&mut self) -> Parsed<VariableId> {
         let name = self.name()?;
         if self.visible(name).is_some() {
@@ -310,7 +316,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// One comparison, or a chain such as `u < v <= w`.
+    /// Parses one comparison, or a chain such as `u < v <= w`.
     fn comparisons(&mut self) -> Parsed<Formula> {
         let (mut last, mut chain) = (self.term()?, Vec::new());
         while chain.is_empty() || matches!(self.peek(), "<" | "<=") {
@@ -333,6 +339,7 @@ impl<'a> Parser<'a> {
     }
 }
 
+/// Combines `parts` with the connective `join`. A single part is returned as it is.
 fn joined(join: fn(Vec<Formula>) -> Formula, mut parts: Vec<Formula>) -> Formula {
     if parts.len() == 1 { parts.remove(0) } else { join(parts) }
 }

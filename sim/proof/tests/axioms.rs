@@ -28,6 +28,7 @@ impl Interpretation for Numbers<'_> {
     }
 }
 
+/// The name of the first axiom in the model `text` that does not hold for [`Numbers`].
 fn false_axiom(text: &str) -> Option<String> {
     let mut model = parse(text).unwrap();
     let (name, guards) = ("axioms".to_owned(), model.axioms.clone());

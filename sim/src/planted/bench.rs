@@ -53,7 +53,7 @@ pub struct CampaignResult {
     pub caught: Option<(String, PathBuf)>,
 }
 
-/// The result for one planted bug.
+/// The results of all campaigns for one planted bug.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Trial {
     pub spec: Spec,
@@ -107,6 +107,7 @@ impl Bench {
             }
         }
         let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
+        // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
         let start = FIRST_SEEDS[results.len() - 1];
         let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
         let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
@@ -114,8 +115,8 @@ impl Bench {
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
     }
 
-    /// Plants the bug of a spec, builds the simulator, and runs the explorations of the CI gate. Returns the violated
-    /// oracle and the file with the steps, if there is a violation.
+    /// Plants the bug of a spec, builds the simulator, and runs the explorations that CI runs (`sim explore --gate`).
+    /// If there is a violation, returns the violated oracle and the file with the steps that lead to the violation.
     pub fn explore(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
         self.tree.update(&spec.apply(root)?)?;
         let simulator = self.build()?;
@@ -133,7 +134,7 @@ impl Bench {
                 };
                 Ok(Some((oracle, steps)))
             }
-            _ => Err(format!("the search fails: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
+            _ => Err(format!("the exploration failed: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
         }
     }
 
@@ -147,7 +148,7 @@ impl Bench {
         Ok(caught.map(|(_, scenario)| (Oracle::Refinement, scenario)))
     }
 
-    /// Removes the last planted bug.
+    /// Removes the most recently planted bug from the copy of the source tree.
     pub fn clean(&self) -> Result<(), String> {
         self.tree.update(&Default::default())
     }
@@ -159,7 +160,7 @@ impl Bench {
         let output = cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--profile", CARGO_PROFILE]).output();
         let output = output.map_err(|error| format!("cannot start {}: {error}", self.cargo.display()))?;
         if !output.status.success() {
-            return Err(format!("it does not compile:\n{}", String::from_utf8_lossy(&output.stderr).trim_end()));
+            return Err(format!("the code does not compile:\n{}", String::from_utf8_lossy(&output.stderr).trim_end()));
         }
         Ok(target.join(CARGO_PROFILE).join("sim"))
     }
@@ -172,13 +173,13 @@ fn shrink_and_replay(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario
         let output = Command::new(simulator).args(arguments).output();
         output.map_err(|error| format!("cannot run {}: {error}", simulator.display()))
     };
-    #[expect(clippy::disallowed_types, reason = "how long shrinking takes is real time; no run depends on it")]
+    #[expect(clippy::disallowed_types, reason = "this measures how long shrinking takes; no run depends on it")]
     let began = std::time::Instant::now();
     let shrink_output = run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
     let seconds = began.elapsed().as_secs_f64();
     if !shrink_output.status.success() {
         let message = String::from_utf8_lossy(&shrink_output.stderr);
-        return Err(format!("{} does not shrink: {}", scenario.display(), message.trim_end()));
+        return Err(format!("cannot shrink {}: {}", scenario.display(), message.trim_end()));
     }
     let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
@@ -253,7 +254,7 @@ impl Trial {
             return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
         }
         if !self.is_exercised {
-            return Some("never exercised: no digest differs from that without the bug".to_string());
+            return Some("never exercised: the runs have the same digest as without the bug".to_string());
         }
         if caught.len() < self.results.len() {
             return Some(format!("caught in {} campaigns, missed in the next", caught.len()));

@@ -9,11 +9,12 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of seeds in a campaign. A bug that needs more counts as missed.
+/// Maximum number of seeds in a campaign, which runs one seed after another until one fails. A bug that needs more
+/// seeds counts as missed.
 const SEEDS_MAX: u64 = 100_000;
 
-/// A special entry for [`Spec::oracles`], which is not an oracle. It marks a bug that breaks no property, but changes
-/// the failover times. Such a bug is found at the end of a campaign, when `sim failover` compares those times.
+/// [`Spec::oracles`] may list this name, although it is not an oracle. It marks a bug that breaks no property, but
+/// changes the failover times. Such a bug is found at the end of a campaign, when `sim failover` compares those times.
 pub const FAILOVER: &str = "failover";
 
 /// A planted bug, or a harmless change.
@@ -30,7 +31,7 @@ pub struct Spec {
     /// Whether the change breaks nothing. If so, every seed must pass.
     #[serde(default)]
     pub harmless: bool,
-    /// Names of the oracles that are allowed to find the bug first, or [`FAILOVER`].
+    /// The oracles of which one must be the first to report the bug. An entry may also be [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
     /// Whether the bug breaks a rule of the proved model. If so, the oracle `refinement` must find it without help
@@ -142,7 +143,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
     Ok(specs)
 }
 
-/// Selects `count` specs pseudo-randomly, with `key` as the seed. Every spec has a chance to be selected.
+/// Selects `count` specs pseudo-randomly, with `key` as the seed. Every spec is selected by some keys.
 pub fn sample(mut specs: Vec<Spec>, count: usize, key: u64) -> Vec<Spec> {
     specs.sort_by_key(|spec| mix(key ^ xxh3_64(spec.name.as_bytes())));
     specs.truncate(count);
@@ -200,7 +201,8 @@ mod tests {
         let harmless = specs.iter().filter(|spec| spec.harmless).count();
         assert!(specs.len() - harmless >= 40 && harmless >= 10, "{} specs, {harmless} of them harmless", specs.len());
         for spec in &specs {
-            assert!(spec.harmless == spec.name.starts_with("harmless-"), "{}: name and `harmless` differ", spec.name);
+            let has_prefix = spec.name.starts_with("harmless-");
+            assert!(spec.harmless == has_prefix, "{}: the name disagrees with the field `harmless`", spec.name);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A copy of the workspace's sources in which bugs are planted. The copy is reused for each bug.
+//! Maintains a copy of the workspace's sources, so that bugs can be planted in the copy. All bugs use the same copy.
 //!
 //! A file is only written if its contents differ. Unchanged files thus keep their modification times, and cargo does
 //! not compile their crates again.
@@ -62,7 +62,7 @@ impl Tree {
         for entry in fs::read_dir(self.root.join(folder))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
-            // Directly in `src`, every directory is a module, even one with a name like `planted`.
+            // Every subdirectory of `src` is a module, so it is copied even if its name is in `SKIPPED_FOLDERS`.
             let holds_modules = folder.ends_with("src");
             if kind.is_dir() && (holds_modules || is_source_folder(&name.to_string_lossy())) {
                 self.copy_folder(&folder.join(&name), edited)?;

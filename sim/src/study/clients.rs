@@ -1,4 +1,5 @@
-//! The clients of a study: each is the real client state machine on its own machine, and sends one request at a time.
+//! The clients of a study. Each client runs the real client code on a simulated host of its own, and sends one request
+//! at a time.
 
 use super::cluster::{Cluster, Content, Scheduled, WARM_UP};
 use bytes::Bytes;
@@ -21,9 +22,8 @@ const THINK_TIME_MAX: Span = Span::millis(5);
 
 #[derive(Debug)]
 pub(super) struct SimClient {
-    /// The client's state machine.
-    machine: Client,
-    /// For each endpoint, by its id: the member there, and the state of the connection to that member.
+    state_machine: Client,
+    /// For each endpoint, by its id: the member at that endpoint, and the state of the connection to that member.
     endpoints: Vec<(NodeId, EndpointState)>,
     timer: Option<(Handle, Time)>,
     /// The request that the client sends again and again.
@@ -47,7 +47,7 @@ impl Cluster<'_> {
             // Each client initially knows one member, and clients are spread evenly over the members. If members
             // forward requests, a client stays with its member.
             let member = NodeId(client_id % nodes);
-            // The attempt timeout of clients equals the election timeout.
+            // A client gives up one attempt of a request after one election timeout.
             let try_timeout = self.setup.options().election_timeout;
             // Clients never suggest an election, because the study measures the members' own failover time.
             let options = ClientOptions { try_timeout, suggest_election_after: 0, ..ClientOptions::default() };
@@ -56,7 +56,7 @@ impl Cluster<'_> {
             let key = [b'k', client_id];
             let put = Operation::put(&key, &value);
             self.clients.push(SimClient {
-                machine: Client::new(vec![member.to_string()], options, seed, Time::ZERO),
+                state_machine: Client::new(vec![member.to_string()], options, seed, Time::ZERO),
                 endpoints: vec![(member, EndpointState::default())],
                 timer: None,
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
@@ -94,7 +94,7 @@ impl Cluster<'_> {
         );
     }
 
-    /// A frame arrives at a client's machine.
+    /// Handles a frame that arrives at a client's host.
     pub(super) fn deliver_to_client(&mut self, client: u8, content: Content) {
         let input = match content {
             Content::Response(connection, response) => match self.endpoint_of(connection) {
@@ -127,11 +127,12 @@ impl Cluster<'_> {
         (state.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
     }
 
+    /// Handles the expiry of a client's timer.
     pub(super) fn client_timer(&mut self, client_id: u8) {
         let now = self.now();
         let client = self.client(client_id);
         client.timer = None;
-        if client.machine.deadline().is_some_and(|at| at <= now) {
+        if client.state_machine.deadline().is_some_and(|at| at <= now) {
             self.feed_client(client_id, ClientInput::Wake);
         } else {
             self.schedule_client_timer(client_id);
@@ -142,7 +143,7 @@ impl Cluster<'_> {
     fn feed_client(&mut self, client: u8, input: ClientInput) {
         let now = self.now();
         let mut outputs = Vec::new();
-        self.client(client).machine.step(now, input, &mut outputs);
+        self.client(client).state_machine.step(now, input, &mut outputs);
         for output in outputs {
             self.perform_for_client(client, output);
         }
@@ -207,7 +208,7 @@ impl Cluster<'_> {
 
     fn schedule_client_timer(&mut self, client_id: u8) {
         let client = &mut self.clients[usize::from(client_id)];
-        let Some(at) = client.machine.deadline() else { return };
+        let Some(at) = client.state_machine.deadline() else { return };
         match client.timer {
             Some((_, scheduled)) if scheduled <= at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),

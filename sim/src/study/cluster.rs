@@ -2,7 +2,8 @@
 //!
 //! This driver resembles `World`, and reuses the event queue, disks and clocks of `World`. It injects only the fault
 //! that the setup names, and it measures the traffic instead of checking it. The driver is separate so that the
-//! measurements do not slow down sweeps. Messages are passed unencoded, but are counted at their encoded size.
+//! measuring code does not slow down sweeps, which use `World`. Messages are passed unencoded, but are counted at their
+//! encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
@@ -171,8 +172,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Runs until `requests` more requests are answered. Returns the figures for that interval and the number of
-    /// snapshots taken.
+    /// Runs until `requests` more requests are answered. Returns two values: the figures for that interval, and the
+    /// number of snapshots taken during it.
     pub(super) fn interval(&mut self, requests: u64) -> (Figures, u64) {
         let member_count = self.members.len();
         self.meter.begin(self.now());
@@ -290,7 +291,7 @@ impl<'a> Cluster<'a> {
 
     fn start(&mut self, id: NodeId) {
         let now = self.now();
-        let configuration = self.setup.configuration().expect("the caller checks the setup");
+        let configuration = self.setup.configuration().expect("the caller has validated the setup");
         let config = NodeConfig { node: id, configuration, options: self.setup.options() };
         let seed = self.choose.u64(Stream::NodeSeed, &[u64::from(id.0)]);
         let member = self.member(id);
@@ -368,7 +369,7 @@ impl<'a> Cluster<'a> {
         if self.member(id).node.is_none() {
             return;
         }
-        self.meter.count_sync();
+        self.meter.count_disk_operation();
         let (_, next) = self.member(id).disk.complete(op);
         if let Some((op, latency)) = next {
             self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
@@ -415,8 +416,8 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // If no member leads, n0 is treated as the leader. Any member would do, because the figures will show that
-        // there was no leader.
+        // If no member leads, member 0 is treated as the leader. The choice does not matter, because the figures will
+        // show that there was no leader.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;
@@ -465,7 +466,7 @@ impl<'a> Cluster<'a> {
 impl Machine {
     /// Creates a machine with a formatted disk. Its node is not started yet.
     fn new(setup: &Setup, choose: Chooser, id: NodeId) -> Self {
-        let configuration = setup.configuration().expect("the caller checks the setup");
+        let configuration = setup.configuration().expect("the caller has validated the setup");
         let word = |half| choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);
         let nonce = DiskNonce(u128::from(word(0)) << 64 | u128::from(word(1)));
         let mut disk = SimDisk::default();

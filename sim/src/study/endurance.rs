@@ -1,9 +1,10 @@
 //! Endurance test: one cluster commits a million requests, and neither the cost of a commit nor the disk and memory
 //! usage is allowed to grow.
 //!
-//! The run is divided into ten intervals of equal work. The deterministic figures are checked: events, messages, bytes
-//! and disk operations per commit, latency in simulated time, and disk usage. Memory is checked as well, because a leak
-//! is visible however busy the host is. Processor time is only printed, because it depends on the host's load.
+//! The run is divided into ten intervals of equal work. The test checks the deterministic figures: latency in
+//! simulated time, disk usage, and the numbers of events, messages, bytes and disk operations per commit. It checks
+//! memory as well, because a leak is visible even on a busy host. Processor time is only printed, because it depends on
+//! the host's load.
 
 use super::{
     cluster::Cluster,
@@ -27,7 +28,7 @@ const DISK_SLACK: u64 = 4 * SEGMENT_BYTES;
 /// freed memory, and usage reaches its peak late in the run.
 const MEMORY_SLACK: u64 = 16 << 20;
 
-/// The resources this process has used so far; `None` where the system does not report them.
+/// The resources that this process has used so far. A field is `None` if the operating system does not report it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// Processor time in nanoseconds.
@@ -89,15 +90,15 @@ pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interv
 /// A figure that is printed for every interval, and compared between the first and the last.
 struct Column {
     name: &'static str,
-    of: fn(&Interval) -> f64,
+    value: fn(&Interval) -> f64,
 }
 
 const COLUMNS: [Column; 5] = [
-    Column { name: "events", of: |it| it.figures.per_commit(it.events) },
-    Column { name: "messages", of: |it| it.figures.per_commit(it.figures.messages) },
-    Column { name: "leader out B", of: |it| it.figures.per_commit(it.figures.leader_sent_bytes) },
-    Column { name: "disk ops", of: |it| it.figures.per_commit(it.figures.syncs) },
-    Column { name: "p99 us", of: |it| it.figures.latency[2].0 as f64 / 1e3 },
+    Column { name: "events", value: |it| it.figures.per_commit(it.events) },
+    Column { name: "messages", value: |it| it.figures.per_commit(it.figures.messages) },
+    Column { name: "leader out B", value: |it| it.figures.per_commit(it.figures.leader_sent_bytes) },
+    Column { name: "disk ops", value: |it| it.figures.per_commit(it.figures.disk_operations) },
+    Column { name: "p99 us", value: |it| it.figures.latency[2].0 as f64 / 1e3 },
 ];
 
 /// Compares the last interval with the first.
@@ -105,8 +106,8 @@ pub fn findings(intervals: &[Interval]) -> Vec<Finding> {
     let [first, .., last] = intervals else { return Vec::new() };
     let mut findings: Vec<Finding> = COLUMNS
         .iter()
-        .map(|Column { name, of }| {
-            let (before, after) = (of(first), of(last));
+        .map(|Column { name, value }| {
+            let (before, after) = (value(first), value(last));
             let claim = format!("{name}: at most {:.0} % more in the last tenth than in the first", GROWTH_MAX * 100.0);
             Finding {
                 claim,
@@ -144,7 +145,7 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
     text += &format!("{:>11}{:>10}{:>12}{:>10}\n", "snapshots", "disk MiB", "memory MiB", "CPU us");
     for (nth, interval) in (1..).zip(intervals) {
         let _ = write!(text, "{nth:>8}{:>9}", interval.figures.commits);
-        COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.of)(interval)));
+        COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.value)(interval)));
         let shown = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.2}"));
         let cpu_micros = interval.cpu_nanos.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
         let (disk, memory) = (mib(interval.disk), shown(interval.memory.map(mib)));

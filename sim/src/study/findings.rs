@@ -1,5 +1,6 @@
-//! The expected results of a study, and whether the figures confirm them: the published properties of flexible quorums,
-//! thrifty replication and delegation, and limits on the cost of a lost leader or a slow follower.
+//! The expected results of a study, and whether the measurements confirm them. There are two kinds of expectation:
+//! - the published properties of flexible quorums, thrifty replication and delegation;
+//! - limits on the cost of a lost leader or a slow follower.
 
 use super::{
     Part, Run, Study,
@@ -19,7 +20,7 @@ const NOISE: f64 = 0.03;
 #[derive(Clone, PartialEq, Debug)]
 pub struct Finding {
     pub claim: String,
-    /// The measured values.
+    /// The measured values. They are printed after `claim` and a colon, so a claim may end with a label for them.
     pub measured: String,
     /// Whether the expectation is met.
     pub holds: bool,
@@ -57,9 +58,10 @@ fn format_range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// For each cluster size, returns the ratio of a figure between two cells of the grid. `figure` computes the figure.
-/// `cells` selects the numerator's cell and the denominator's cell, each by its phase 2 quorum size and mode. A cluster
-/// size is skipped if either cell is missing, or if a single member is a majority.
+/// For each cluster size, returns the ratio of one measurement, `figure`, between two cells of the study. A cell holds
+/// the results for one cluster size, phase 2 quorum size and mode. `cells` returns the quorum size and the mode for the
+/// numerator and for the denominator. A cluster size is skipped if either cell is missing, or if a single member is a
+/// majority.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], figure: fn(&Figures) -> f64) -> Vec<Ratio> {
     let value_in = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (phase2_size, mode) = cell?;
@@ -83,7 +85,7 @@ fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
         return Vec::new();
     }
     let name = mode.name;
-    // Only the modes with delegates have a `growth_max`, so it identifies them here.
+    // `growth_max` is set only for the modes with delegates, so it serves as the test for such a mode.
     let better = |gain: f64, ratio: &Ratio| gain > 1.0 + NOISE || mode.growth_max.is_some() && ratio.at == "n=3";
     vec![
         Finding {
@@ -99,7 +101,8 @@ fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     ]
 }
 
-/// Compares thrifty replication with a broadcast to all members, both with majorities.
+/// Compares thrifty replication, which sends each proposal to only one quorum, with a broadcast to all members. Both
+/// use majority quorums.
 fn thrifty(study: &Study) -> Vec<Finding> {
     let cells =
         |nodes: u8| ["thrifty", "simple"].map(|name| mode(study, name).map(|mode| (Setup::majority(nodes), mode)));
@@ -129,7 +132,7 @@ fn is_uplink_busy(study: &Study) -> bool {
     sending_seconds > figures.duration.0 as f64 / 2e9
 }
 
-/// The growth of the leader's outgoing bytes from the smallest to the largest cluster, with majorities.
+/// The growth of the leader's outgoing bytes from the smallest to the largest cluster, with majority quorums.
 fn leader_traffic_growth(study: &Study, mode: Mode) -> Option<Finding> {
     let (smallest_size, largest_size) = (study.plan.nodes.iter().min()?, study.plan.nodes.iter().max()?);
     let sent =
@@ -188,7 +191,8 @@ fn followers(study: &Study) -> Vec<Finding> {
         let ratio = |triple: &[&Run]| {
             let healthy_p99 = triple[0].figures.latency[2].0 as f64;
             let faulty = triple.iter().find(|run| run.setup.fault == fault)?;
-            // Skipped with forwarding: clients stay connected to the slow member, so they have to wait for it.
+            // If followers forward requests, clients stay connected to the slow follower and have to wait for it. So
+            // this case is skipped.
             if faulty.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }

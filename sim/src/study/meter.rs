@@ -13,7 +13,7 @@ pub struct Meter {
     received: Vec<u64>,
     /// The number and total size of messages between members, by kind.
     kinds: BTreeMap<MessageKind, (u64, u64)>,
-    syncs: u64,
+    disk_operations: u64,
     latencies: Vec<Span>,
     last_answer_at: Time,
     longest_gap: Span,
@@ -25,7 +25,7 @@ pub struct Meter {
 /// The figures of a run. All of them cover the measured time only.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Figures {
-    /// The number of requests answered.
+    /// The number of requests answered. The study counts each answered request as one commit.
     pub commits: u64,
     pub duration: Span,
     /// Median, 90th and 99th percentile of the time from the start of a request to its answer.
@@ -39,7 +39,7 @@ pub struct Figures {
     /// Bytes sent by the leader.
     pub leader_sent_bytes: u64,
     /// The number of disk operations of all members.
-    pub syncs: u64,
+    pub disk_operations: u64,
     /// The longest time without an answered request.
     pub longest_gap: Span,
     /// The number of requests that ended as not done or unknown.
@@ -69,7 +69,7 @@ impl Meter {
             sent: vec![0; members],
             received: vec![0; members],
             kinds: BTreeMap::new(),
-            syncs: 0,
+            disk_operations: 0,
             latencies: Vec::new(),
             last_answer_at: Time::ZERO,
             longest_gap: Span::ZERO,
@@ -121,8 +121,8 @@ impl Meter {
     }
 
     /// Counts a completed disk operation of any kind.
-    pub fn count_sync(&mut self) {
-        self.syncs += u64::from(self.started_at.is_some());
+    pub fn count_disk_operation(&mut self) {
+        self.disk_operations += u64::from(self.started_at.is_some());
     }
 
     pub fn count_election(&mut self) {
@@ -155,7 +155,7 @@ impl Meter {
             busiest_member_bytes: (0..self.sent.len()).map(traffic).max().unwrap_or(0),
             leader_sent_bytes: self.sent[leader],
             kinds: self.kinds,
-            syncs: self.syncs,
+            disk_operations: self.disk_operations,
             longest_gap: self.longest_gap.max(now.since(self.last_answer_at)),
             failed: self.failed,
             elections: self.elections,

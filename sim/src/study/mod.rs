@@ -1,9 +1,12 @@
 //! The study: measures the cost of quorum sizes and replication modes, on the real code in simulated time.
 //!
-//! A study is a list of runs, each a pure function of its [`Setup`], and an evaluation of their figures. It answers
-//! three questions ([`Part`]): the cost of a commit for every cluster size, quorum size and mode; how long clients
-//! get no answer after the leader fails completely or partly; and the effect of one dead or slow follower on the
-//! latency of all clients. The expected results are checked in [`findings`], so a study can fail.
+//! A study performs a list of runs and evaluates their measurements ([`Figures`]). Each run is a pure function of its
+//! [`Setup`]. A study answers three questions ([`Part`]):
+//! - What does a commit cost, for every cluster size, quorum size and mode?
+//! - How long do clients get no answer after the leader fails completely or partly?
+//! - How does one dead or slow follower affect the latency of all clients?
+//!
+//! The expected results are checked in [`findings`], so a study can fail.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -12,7 +15,7 @@
 //! | [`wires`] | the network: bandwidth, distance, queues |
 //! | [`meter`] | the counters of a run, and the figures computed from them |
 //! | [`findings`] | expected results, and whether they are met |
-//! | [`endurance`] | one long run, divided into tenths |
+//! | [`endurance`] | one long run, in which costs and resource usage must not grow |
 //! | [`table`], [`page`], [`plot`] | output as text, CSV and one HTML page |
 //!
 //! A study deliberately leaves out randomness in the network, faults other than the one in the setup, and checks of the
@@ -37,7 +40,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// The cluster size for which outages and followers are studied in every mode.
+/// The cluster size at which leader outages and faulty followers are studied in every mode.
 pub const TYPICAL_NODES: u8 = 5;
 
 /// One of the three questions that a study answers.
@@ -67,7 +70,7 @@ pub struct Plan {
     /// The cluster sizes to study in the `Grid` part.
     pub nodes: Vec<u8>,
     pub modes: Vec<Mode>,
-    /// The number of runs for each outage, each with a different seed.
+    /// The number of runs for each kind of outage. Every run has a different seed.
     pub tries: u16,
     pub conditions: Conditions,
     /// The seed of all random choices.

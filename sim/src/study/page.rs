@@ -59,8 +59,10 @@ fn table_html(table: &Table) -> String {
 /// The quantity on the vertical axis of a plot.
 type Quantity = fn(&Figures) -> f64;
 
-/// Plots of the grid. Some vary the cluster size; their phase 2 quorum is either a majority or two members. The others
-/// vary the quorum size in the largest cluster.
+/// Plots of the study's grid: the runs that measure the cost of a commit by cluster size, quorum size and mode.
+///
+/// Some plots vary the cluster size, with a phase 2 quorum of either a majority or two members. The other plots vary
+/// the size of the phase 2 quorum in the largest cluster.
 fn plots(study: &Study) -> Vec<Plot> {
     let Some(largest) = study.plan.nodes.iter().max().filter(|_| study.runs.iter().any(is_grid_run)) else {
         return Vec::new();

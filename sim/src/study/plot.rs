@@ -109,7 +109,7 @@ impl Plot {
     }
 }
 
-/// The smallest round number that is not below `value`, for the end of an axis.
+/// Rounds `value` up to a simple number, such as 1.5 or 400, at which an axis can end.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;

@@ -70,9 +70,10 @@ pub enum Fault {
     LeaderKilled,
     /// L's machine loses power; nobody is notified.
     LeaderSilent,
-    /// All links between members are cut, except those of `a`.
+    /// All links between members are cut, except those of `a`. So `a` is a *hub*, the only member that reaches all
+    /// others.
     QuorumLost,
-    /// Like `QuorumLost`, but L is cut off completely.
+    /// Like `QuorumLost`, but the link between L and the hub is cut too, so L reaches no member.
     Constrained,
     /// Only links between neighbours remain: L-a-b-...
     Chained,
@@ -140,7 +141,7 @@ impl Fault {
 /// Parameters that all runs of a study share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conditions {
-    /// Rate of each machine's uplink and downlink.
+    /// Bandwidth of each machine's uplink and downlink.
     pub bits_per_second: u64,
     /// One-way latency between a machine and the switch.
     pub hop_latency: Span,
@@ -195,7 +196,7 @@ impl Setup {
     /// The largest cluster that can be studied.
     pub const NODES_MAX: u8 = MEMBERS_MAX as u8;
 
-    /// The size of a majority. It is the largest phase 2 quorum that is studied, because larger ones have no advantage.
+    /// The size of a majority. Larger phase 2 quorums are not studied, because they have no advantage.
     pub fn majority(nodes: u8) -> u8 {
         nodes / 2 + 1
     }
@@ -205,7 +206,7 @@ impl Setup {
         Configuration::new(ConfigurationDraft {
             members: (0..self.nodes).map(NodeId).collect(),
             quorum: QuorumSpec::Fixed(i64::from(self.phase2_size)),
-            // The store's revision history is small enough to fill up soon, so that a run reaches its steady state.
+            // Keep the store's revision history small, so that it fills up soon and the run reaches its steady state.
             history_bytes: 1 << 16,
             ..ConfigurationDraft::default()
         })

@@ -1,4 +1,4 @@
-//! The figures of a study as tables: aligned text for people, CSV for scripts.
+//! The measurements of a performance study as tables: aligned text for people, CSV for scripts.
 
 use super::{
     Part, Run, Study,
@@ -62,13 +62,13 @@ pub fn text(study: &Study, findings: &[Finding]) -> String {
     text + &format!("{} runs, digest {:016x}\n", study.runs.len(), study.digest())
 }
 
-/// The shared conditions of all runs, as a sentence.
+/// The shared conditions of all runs, in prose.
 pub fn conditions(study: &Study) -> String {
     let conditions = &study.plan.conditions;
     format!(
-        "Each machine has an uplink and a downlink of {} kbit/s to a switch {} away, shared by all it talks to; \
-         a disk operation takes about {}; {} clients, each waiting for one put of {} bytes at a time; at most {} per \
-         batch; measured for {} of virtual time; seed {}.",
+        "Each machine has an uplink and a downlink of {} kbit/s to a switch {} away, which carry all its traffic. \
+         A disk operation takes about {}. Each of {} clients sends one put of {} bytes at a time. The batch size is \
+         at most {}. Runs are measured for {} of virtual time, with seed {}.",
         conditions.bits_per_second / 1000,
         conditions.hop_latency,
         conditions.sync,
@@ -85,6 +85,7 @@ pub fn millis(span: Span) -> f64 {
     span.0 as f64 / 1e6
 }
 
+/// The cost of a commit for each combination of cluster size, quorum size and mode.
 fn grid(study: &Study) -> Table {
     let row = |Run { setup, figures, .. }: &Run| {
         let mut cells = cluster_cells(setup).to_vec();
@@ -93,12 +94,13 @@ fn grid(study: &Study) -> Table {
         cells.push(format!("{:.2}", figures.per_commit(figures.messages)));
         cells.push(format!("{:.0}", figures.per_commit(figures.busiest_member_bytes)));
         cells.push(format!("{:.0}", figures.per_commit(figures.leader_sent_bytes)));
-        cells.push(format!("{:.2}", figures.per_commit(figures.syncs)));
+        cells.push(format!("{:.2}", figures.per_commit(figures.disk_operations)));
         cells
     };
     Table {
-        title: "cost of a commit: requests per second, latency in ms; and per commit: messages between members, \
-                bytes in and out of the busiest member, bytes out of the leader, disk operations of all members"
+        title: "cost of a commit: commits per second and latency in ms; the last four columns are per commit: \
+                messages between members, bytes in and out of the busiest member, bytes out of the leader, and disk \
+                operations of all members"
             .to_string(),
         head: vec![
             "n",
@@ -135,7 +137,7 @@ fn outages(study: &Study) -> Table {
         rows.push(cells);
     }
     Table {
-        title: "the longest time without any answer after a failure of the leader, as clients see it, in \
+        title: "the longest time for which clients get no answer after a failure of the leader, measured in \
                 election timeouts"
             .to_string(),
         head: vec!["fault", "n", "Q2", "Q1", "mode", "median", "worst", "tries"],
@@ -158,8 +160,8 @@ fn followers(study: &Study) -> Table {
     };
     assert!(runs.chunks(3).all(|triple| triple[0].setup.fault == Fault::None), "the healthy run comes first");
     Table {
-        title: "99th percentile of latency in ms with one follower dead, or ten times slower, and its ratio to the \
-                latency of a healthy cluster"
+        title: "99th percentile of latency in ms when one follower is dead or ten times slower; the columns named \
+                times give the ratio to a healthy cluster"
             .to_string(),
         head: vec!["n", "Q2", "Q1", "mode", "healthy", "dead", "times", "slow", "times"],
         rows: runs.chunks(3).map(row).collect(),
@@ -186,7 +188,7 @@ pub fn csv(study: &Study) -> String {
             figures.messages,
             figures.busiest_member_bytes,
             figures.leader_sent_bytes,
-            figures.syncs,
+            figures.disk_operations,
             figures.longest_gap.0,
             figures.failed,
             figures.elections,

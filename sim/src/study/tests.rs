@@ -31,6 +31,7 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let study = small_plan(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
     let majority = |nodes, mode| study.cell(nodes, Setup::majority(nodes), mode).unwrap();
     for mode in MODES {
+        // Five nodes, with a phase 2 quorum of one node or of three.
         let (q2_of_1, q2_of_3) = (study.cell(5, 1, mode).unwrap(), majority(5, mode));
         assert!(q2_of_1.throughput() > q2_of_3.throughput(), "{}", mode.name);
         assert!(q2_of_1.latency[0] < q2_of_3.latency[0], "{}", mode.name);
@@ -38,7 +39,7 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let [simple, thrifty, delegated] = [MODES[0], MODES[1], MODES[2]];
     let median_ms = table::millis(majority(5, simple).latency[0]);
     assert!((40.0..60.0).contains(&median_ms), "two round trips plus transmission time, not {median_ms} ms");
-    // The bytes that the leader sends per commit.
+    // The bytes that the leader sends per commit. The payload of a request has 464 bytes.
     let leader_bytes = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent_bytes);
     assert!(
         (4.0 * 464.0..5.0 * 600.0).contains(&leader_bytes(5, simple)),

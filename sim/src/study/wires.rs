@@ -1,19 +1,19 @@
-//! The network of a study: every machine is connected to one switch by an uplink and a downlink. All of a machine's
-//! traffic with peers and clients shares these two links.
+//! The simulated network of a performance study. Every machine is connected to one switch by an uplink and a downlink.
+//! All of a machine's traffic with peers and clients shares these two links.
 //!
 //! ```text
-//!   sender ── queue, serialised at the rate ──> hop ──> switch ── queue, serialised again ──> hop ──> receiver
-//!             (its uplink)                                        (the receiver's downlink)
+//!   sender ── queue, transmission, latency ──> switch ── queue, transmission, latency ──> receiver
+//!             (the sender's uplink)                      (the receiver's downlink)
 //! ```
 //!
 //! The switch stores and forwards: a frame counts as sent only when its last bit is on the link. A broadcast of n
 //! frames therefore takes n times as long to leave its sender as a single frame, which is the effect that the study
-//! measures. Frames from one sender stay in order because both links have the same rate. All arithmetic uses whole
+//! measures. Frames from one sender stay in order because both links have the same bandwidth. All arithmetic uses whole
 //! nanoseconds, rounded up.
 
 use iosdb_core::{Span, Time};
 
-/// The capacity of a sender's buffer, as the time needed to send its contents. Further frames are lost.
+/// The capacity of a sender's buffer, as the time needed to send its contents. Frames that do not fit are lost.
 pub const BACKLOG_MAX: Span = Span::secs(60);
 
 const SECOND: u64 = 1_000_000_000;
@@ -40,9 +40,9 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Creates the endpoints, one per machine, each with an uplink and a downlink of the given rate and latency.
+    /// Creates the endpoints, one per machine, each with an uplink and a downlink of the given bandwidth and latency.
     pub fn new(endpoints: usize, bits_per_second: u64, hop_latency: Span) -> Self {
-        assert!(bits_per_second > 0, "the caller checks the rate");
+        assert!(bits_per_second > 0, "the caller checks that the bandwidth is not zero");
         let wire = Wire { uplink_free_at: Time::ZERO, downlink_free_at: Time::ZERO, slowdown: 1 };
         Self { bits_per_second, hop_latency, wires: vec![wire; endpoints], cut: vec![false; endpoints * endpoints] }
     }
@@ -70,7 +70,7 @@ impl Wires {
         Some(wire.downlink_free_at + hop_latency)
     }
 
-    /// From now on frames from one endpoint to the other are lost.
+    /// Cuts one direction: from now on, all frames from `from` to `to` are lost.
     pub fn cut(&mut self, from: usize, to: usize) {
         let pair = self.pair_index(from, to);
         self.cut[pair] = true;

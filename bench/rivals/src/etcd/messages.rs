@@ -1,5 +1,5 @@
-//! The messages of etcd, with only the fields that are needed here. `()` stands for a message none of whose
-//! fields are needed.
+//! The messages of etcd, with only the fields that are needed here. If no field of a message is needed, `()`
+//! stands for that message.
 
 use prost::{Message, bytes::Bytes};
 

@@ -1,7 +1,8 @@
 //! Checks the events of watches.
 //!
-//! After the preload, each revision changes exactly one watched key. So an API server must see each revision once, on
-//! one of its watches. This check also covers writes whose answers were lost.
+//! After the benchmark has loaded the initial keys, each revision changes exactly one watched key. So each simulated
+//! Kubernetes API server must see each revision exactly once, on one of its watches. This check also covers writes
+//! whose answers were lost.
 
 use crate::etcd::messages::Event;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,12 +16,14 @@ pub struct Faults {
     pub duplicated: u64,
     /// Events that arrived after a later event or progress notification on the same watch.
     pub reordered: u64,
-    /// Events without `prev_kv`, or whose key differs from the key written at their revision.
+    /// Events that lack `prev_kv` although the key existed, and events whose key is not the key that was written at
+    /// their revision.
     pub wrong: u64,
 }
 
+/// What was written at one revision, and what the API servers saw of it.
 #[derive(Clone, Default)]
-struct Revision {
+struct RevisionRecord {
     /// The hash of the key written at this revision; `None` if the write was not acknowledged.
     written_key: Option<u32>,
     /// The hash of the key in the event that each API server got.
@@ -31,7 +34,7 @@ struct Revision {
 pub struct Checker {
     /// The revision after which the watches start.
     base: i64,
-    revisions: Vec<Revision>,
+    revisions: Vec<RevisionRecord>,
     faults: [Faults; API_SERVERS],
 }
 
@@ -62,12 +65,12 @@ impl Checker {
         faults.wrong += u64::from(event.kv.version != 1 && event.prev_kv.is_none());
     }
 
-    /// The faults of each API server, given the store's final revision `final_revision`.
+    /// Counts the incorrectly delivered events of each API server. `final_revision` is the store's last revision.
     pub fn faults(&self, final_revision: i64) -> [Faults; API_SERVERS] {
         std::array::from_fn(|api_server| {
             let mut faults = self.faults[api_server];
             faults.lost += (final_revision - self.revision()).max(0) as u64;
-            for Revision { written_key, seen_keys } in &self.revisions {
+            for RevisionRecord { written_key, seen_keys } in &self.revisions {
                 faults.lost += u64::from(seen_keys[api_server].is_none());
                 faults.wrong +=
                     u64::from(written_key.zip(seen_keys[api_server]).is_some_and(|(written, seen)| written != seen));
@@ -76,9 +79,9 @@ impl Checker {
         })
     }
 
-    fn entry(&mut self, revision: i64) -> Option<&mut Revision> {
+    fn entry(&mut self, revision: i64) -> Option<&mut RevisionRecord> {
         let index = usize::try_from(revision - self.base - 1).ok()?;
-        self.revisions.resize(self.revisions.len().max(index + 1), Revision::default());
+        self.revisions.resize(self.revisions.len().max(index + 1), RevisionRecord::default());
         self.revisions.get_mut(index)
     }
 }

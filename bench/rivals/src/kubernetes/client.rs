@@ -1,4 +1,4 @@
-//! A client that calls the members round robin, and retries at the next one.
+//! A client that sends its calls to the members in round-robin order, and retries a failed call at the next member.
 
 use crate::{BoxError, etcd};
 use prost::Message;
@@ -29,8 +29,8 @@ impl Client {
         Ok(Self { channels, timeout, calls: AtomicUsize::new(0), retries: AtomicUsize::new(0) })
     }
 
-    /// The connection to member `number`, modulo the cluster size. It has no limit on the size of a reply,
-    /// because the pages of a list exceed the default limit.
+    /// The connection to member `number`, modulo the cluster size. The connection accepts replies of any size,
+    /// because the pages of a Kubernetes list request exceed gRPC's default limit.
     pub fn member(&self, number: usize) -> Grpc<Channel> {
         Grpc::new(self.channels[number % self.channels.len()].clone()).max_decoding_message_size(usize::MAX)
     }

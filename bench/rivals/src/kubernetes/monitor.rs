@@ -1,4 +1,4 @@
-//! Monitors the members under load, and kills one.
+//! Monitors the members under load. On request, also kills and restarts the leader.
 
 use super::{
     Run, reads,
@@ -27,8 +27,8 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Runs a phase, and takes a sample every second. With `kill`, kills the leader halfway through, and restarts it
-    /// later.
+    /// Runs one phase of the benchmark, and takes a sample every second. With `kill`, kills the leader halfway through,
+    /// and restarts that member later.
     pub async fn observe(
         &mut self,
         label: &str,
@@ -56,7 +56,7 @@ impl Monitor {
                 }
             }
         }
-        // Merge the last partial second into the previous sample: it may have too few writes for a percentile.
+        // The last partial second may have too few writes for a percentile, so merge it with the previous sample.
         let mut last = self.sample(start);
         if let Some(previous) = samples.pop() {
             (last.p99_ms, last.lag_p99_ms) =

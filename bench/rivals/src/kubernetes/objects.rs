@@ -1,4 +1,4 @@
-//! Kubernetes objects, sized as in kube-apiserver 1.34. Keys and values are generated on demand.
+//! Kubernetes objects with the sizes that kube-apiserver 1.34 writes. Keys and values are generated on demand.
 
 use super::Options;
 use crate::etcd::messages::RangeRequest;
@@ -7,6 +7,7 @@ use tokio::sync::Mutex;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
+    /// The `Lease` object that a Kubernetes node renews to show that it is alive. It is not a lease of etcd.
     Heartbeat,
     Node,
     Pod,
@@ -79,8 +80,10 @@ pub struct Object {
     pub revision: i64,
 }
 
-/// All objects except events, which are written only once. A write locks its object, so writes never race. A compare
-/// therefore fails only if the write sends a stale revision on purpose, or is retried.
+/// The client's state of all objects. Events are not tracked, because each event is written only once.
+///
+/// A write locks its object, so writes never race. The revision check in a write's transaction therefore fails only if
+/// the write sends a stale revision on purpose, or is retried.
 pub struct Objects([Vec<Mutex<Object>>; 4]);
 
 impl Objects {

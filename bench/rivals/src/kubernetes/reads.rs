@@ -13,10 +13,10 @@ use tokio::{
 use tonic::{Code, Status};
 
 const KEYS_PER_PAGE: i64 = 10_000;
-const COUNT_SECONDS: u32 = 60;
-const COMPACTION_SECONDS: u32 = 300;
+const COUNT_INTERVAL_SECONDS: u32 = 60;
+const COMPACTION_INTERVAL_SECONDS: u32 = 300;
 /// The first compaction finds no old versions to remove. It comes early, so that a run of ten minutes has time for a
-/// second one.
+/// second compaction.
 const FIRST_COMPACTION_SECONDS: u32 = 120;
 
 /// A request that reads the heartbeat of a Kubernetes node. Revision 0 means the current revision.
@@ -41,7 +41,7 @@ pub async fn get(run: Arc<Run>, node: u64, due_at: Instant) {
     }
 }
 
-/// Spawns the periodic tasks. When the run ends, each finishes its current call and exits.
+/// Spawns the periodic tasks. When the run ends, each task finishes its current call and exits.
 pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
     async fn checked(run: Arc<Run>, check: &'static str, task: impl Future<Output = Result<(), BoxError>>) {
         if let Err(error) = task.await {
@@ -66,16 +66,16 @@ async fn wait_within(run: &Run, start: Instant, due_at: Instant) -> bool {
 }
 
 async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    let mut due_at = start + run.scaled(COUNT_SECONDS) / 2;
+    let mut due_at = start + run.scaled(COUNT_INTERVAL_SECONDS) / 2;
     while wait_within(&run, start, due_at).await {
         for kind in Kind::ALL {
             let request = RangeRequest { count_only: true, ..kind.range() };
             let RangeResponse { count, .. } = run.bulk_client.call(RANGE, &request).await?;
             if matches!(kind, Kind::Heartbeat | Kind::Node) && count != run.objects.of(kind).len() as i64 {
-                return Err(format!("{count} objects of the kind {kind:?}").into());
+                return Err(format!("wrong count: {count} objects of the kind {kind:?}").into());
             }
         }
-        due_at += run.scaled(COUNT_SECONDS);
+        due_at += run.scaled(COUNT_INTERVAL_SECONDS);
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
         // With `physical`, the call lasts until the compaction is done. So the report can tell which gets overlap the
         // compaction.
         let request = CompactionRequest { revision, physical: true };
-        (revision, due_at) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
+        (revision, due_at) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_INTERVAL_SECONDS));
         run.stats().in_progress.compaction = true;
         let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
         // Give the other members time to finish their compaction.
@@ -124,7 +124,8 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
                 Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat(),
                 _ if keys_to_come == Some(0) => break,
                 _ => {
-                    return Err(format!("the pages of the kind {kind:?} do not add up to the first one's count").into());
+                    let message = format!("the number of listed {kind:?} keys differs from the first page's count");
+                    return Err(message.into());
                 }
             }
         }
@@ -134,7 +135,7 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
 
 /// At the end of the run, reads a key at the revision that was current one compaction interval earlier.
 async fn read_old_revision(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    sleep_until(start + run.length - run.scaled(COMPACTION_SECONDS)).await;
+    sleep_until(start + run.length - run.scaled(COMPACTION_INTERVAL_SECONDS)).await;
     let revision = run.stats().checker.revision();
     sleep_until(start + run.length).await;
     read_heartbeat(&run, 0, revision).await?;

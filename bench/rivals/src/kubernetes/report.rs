@@ -38,7 +38,7 @@ fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     if histogram.is_empty() { f64::NAN } else { histogram.value_at_quantile(quantile) as f64 / 1e6 }
 }
 
-/// Which of the two expensive calls, a list and a compaction, are in progress.
+/// Which expensive calls are in progress. There are two kinds: listing all objects, and compacting the history.
 #[derive(Clone, Copy, Default)]
 pub struct InProgress {
     pub list: bool,
@@ -52,6 +52,7 @@ pub struct Stats {
     failures: BTreeMap<&'static str, (u64, String)>,
     pub write_count: u64,
     pub put_bytes: u64,
+    /// The number of Kubernetes Event objects written, which are attached to leases. These are not watch events.
     pub leased_events: u64,
     pub writes: Latencies,
     pub watch_lag: Latencies,
@@ -135,8 +136,8 @@ pub struct Cost {
     pub disk_bytes: f64,
 }
 
-/// Bytes that one member wrote for each byte that clients put during these phases. Returns two values: the first from
-/// the per-process counters, the second from the block device's counter.
+/// The write amplification during these phases: the bytes that one member wrote, divided by the bytes that clients put.
+/// Returns two values: the first from the per-process counters, the second from the block device's counter.
 fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
     let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
     [sum(|it| it.written_bytes), sum(|it| it.disk_bytes)].map(|bytes| bytes / 3.0 / sum(|it| it.put_bytes)).into()
@@ -159,6 +160,7 @@ pub struct Outcome {
     pub load: Cost,
     pub samples: Vec<Sample>,
     pub stats: Stats,
+    /// For each API server, the counts of its watch events that were lost, duplicated, reordered or wrong.
     pub events: [Faults; API_SERVERS],
     pub retries: usize,
     pub object_bytes: u64,
@@ -233,7 +235,7 @@ const MEASUREMENTS: [Row; 20] = [
     ("the same for both", |it| write_amplification(&[&it.preload, &it.load])),
 ];
 
-/// A Markdown table with a column for each system. With two systems, a last column has the ratios of their values.
+/// A Markdown table with a column for each system. With two systems, an extra column has the ratios of their values.
 pub fn table(outcomes: &[Outcome]) -> String {
     let cell = |values: Vec<f64>, digits| {
         let format = |value: &f64| if value.is_finite() { format_rounded(*value, digits) } else { "-".to_owned() };

@@ -16,7 +16,8 @@ use tokio_stream::{StreamExt, wrappers::IntervalStream};
 use tonic::{Request, client::Grpc, codegen::http::uri::PathAndQuery};
 use tonic_prost::ProstCodec;
 
-/// The time between progress requests on one stream. An API server has four streams, so it sends ten a second.
+/// The time between progress requests on one stream. An API server has four streams, so it sends ten requests per
+/// second.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Outstanding events count as lost once no event has arrived for this long.
@@ -72,7 +73,7 @@ async fn follow(
     Ok(())
 }
 
-/// Waits for the last events, and returns the faults of each API server.
+/// Waits for the last events, and returns how many events were lost or wrongly delivered for each API server.
 pub async fn drain(run: &Run) -> Result<[Faults; API_SERVERS], BoxError> {
     let revision = reads::current_revision(run).await?;
     let (mut fewest_lost, mut progress_at) = (u64::MAX, Instant::now());

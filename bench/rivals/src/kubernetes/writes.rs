@@ -1,4 +1,4 @@
-//! The preload, and the stream of writes.
+//! The writes of the benchmark: first the preload, which creates the initial objects, then a steady stream of updates.
 
 use super::{
     Rate, Run,
@@ -65,8 +65,8 @@ async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<()
     Ok(())
 }
 
-/// Grants the lease that all Kubernetes `Event` objects share. The lease outlasts the run: its expiry would delete many
-/// keys at one revision, and the checker expects one watch event for each revision.
+/// Grants the lease that all Kubernetes `Event` objects share. The lease must outlast the run, because its expiry would
+/// delete many keys at one revision, whereas the checker expects one watch event for each revision.
 pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
     let request = LeaseGrantRequest { ttl: 3600 + run.length.as_secs() as i64 };
     let granted: LeaseGrantResponse = run.client.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
@@ -76,6 +76,7 @@ pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
 /// Sends writes and gets for the length of the run, and waits for their answers.
 pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
     let heartbeat_share = f64::from(run.options.heartbeats) / 100.0;
+    // A node sends a heartbeat every 10 seconds. Its Node object is updated once per 30 heartbeats.
     let node_share = if run.options.no_node_objects { 0.0 } else { heartbeat_share / 30.0 };
     let rate = run.options.rate.unwrap_or(Rate::PerSecond(run.options.nodes as f64 / 10.0 / heartbeat_share));
     let limit = if matches!(rate, Rate::Highest) { CLOSED_LOOP_CLIENTS } else { MAX_IN_FLIGHT };
@@ -124,7 +125,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
 
 struct Write {
     kind: Kind,
-    /// The number of earlier writes of this kind. It selects the object.
+    /// The number of earlier writes of this kind. This number selects the object to write.
     turn: usize,
     /// Whether the first compare uses a wrong revision on purpose, as if an API server's cache were out of date.
     is_stale: bool,
@@ -179,7 +180,7 @@ impl Write {
                 run.stats().fail("objects that differ from their last acknowledged write", detail);
             }
             if request.compare[0].mod_revision.replace(current.mod_revision) == Some(current.mod_revision) {
-                return Err("a true compare has failed".into());
+                return Err("a compare failed although the revision matched".into());
             }
         };
         object.revision = if step == Step::Delete { 0 } else { revision };
@@ -201,8 +202,8 @@ fn guarded_txn(key: Vec<u8>, revision: i64, success: Vec<RequestOp>) -> TxnReque
     TxnRequest { compare, success, failure: vec![RequestOp { range, ..Default::default() }] }
 }
 
-/// Returns the revision of the write. If the compare fails, the inner error is the current entry of the key, which is
-/// empty if the key does not exist.
+/// Returns the revision of the write. If the compare fails, the inner error is the key's current entry, or an empty
+/// entry if the key does not exist.
 async fn compare_and_swap(run: &Run, request: &TxnRequest) -> Result<Result<i64, KeyValue>, BoxError> {
     let mut answer: TxnResponse = run.client.call("/etcdserverpb.KV/Txn", request).await?;
     if answer.succeeded {

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// The key that `deaf` connections (those that never read their replies) request repeatedly.
+/// The key that `deaf` connections request repeatedly. A deaf connection never reads its replies.
 pub const LARGE_KEY: &[u8] = b"bench/large";
 /// The size in bytes of the value of [`LARGE_KEY`].
 pub const LARGE_VALUE_SIZE: usize = 512 << 10;
@@ -29,7 +29,7 @@ const PARTIAL_PREFACE_LEN: usize = 20;
 const GARBAGE_SIZE: usize = 4096;
 /// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of ticks between two turns of one connection of [`ActiveClients`]. A connection sends only in its turn.
+/// Each connection of [`ActiveClients`] gets a turn to send once in this many ticks.
 const TICKS_PER_TURN: usize = 1000;
 const TICK: Duration = Duration::from_millis(1);
 
@@ -72,7 +72,7 @@ pub struct AbuseStats {
     pub handshakes_closed: usize,
 }
 
-/// The idle connections, and the thread that runs all other connections.
+/// The idle connections, and the thread that drives all other connections.
 pub struct AbusiveClients {
     idle: Vec<TcpStream>,
     active_thread: JoinHandle<AbuseStats>,
@@ -167,7 +167,7 @@ impl ActiveClients {
         let bytes =
             if is_deaf { &self.read_requests } else { &self.garbage_payloads[number % self.garbage_payloads.len()] };
         let socket = self.sockets[number].take().map_or_else(|| connect(self.targets.client), Ok);
-        // A refused connection is tried again at its next turn.
+        // If connecting fails, the connection's next turn tries again.
         let Ok(mut socket) = socket else { return };
         let sent = socket.set_nonblocking(true).and_then(|()| socket.write(bytes));
         let is_closed = match sent {
@@ -181,8 +181,8 @@ impl ActiveClients {
         }
     }
 
-    /// Runs one turn of an etcd client: it sends once per connection, and reconnects after the member closes the
-    /// connection.
+    /// Runs one turn of an etcd client. The client sends only once, right after connecting, and reconnects when it
+    /// notices that the member has closed the connection.
     fn run_etcd_turn(&mut self, etcd_number: usize) {
         let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.stats;
         // A client that never reads cannot tell that its connection was closed.

@@ -1,10 +1,11 @@
 //! `ios-chaos abuse`: measures the slowdown of ordinary clients while many badly behaved clients connect to the leader.
 //!
-//! Each turn measures the latency of an open-loop load twice: first without the abusive clients, then with them. This
-//! way, other activity on the machine affects both measurements alike. The benchmark passes if all of these hold:
-//! - In the median turn, the abusive clients do not raise the 99th percentile too much.
+//! The benchmark is repeated several times, and each repetition is called a *turn*. A turn measures the latency of an
+//! open-loop load twice: first without the abusive clients, then with them. This way, other activity on the machine
+//! affects both measurements alike. The benchmark passes if all of these hold:
+//! - In the median turn, the abusive clients raise the 99th percentile of latency by at most the factor `--at-most`.
 //! - Idle connections stay open, and connections that send garbage are closed.
-//! - The member's memory grows by no more than [`ClientLimits::memory_bound`] plus an allowance for etcd connections.
+//! - The leader's memory grows by no more than [`ClientLimits::memory_bound`] plus an allowance for etcd connections.
 
 mod clients;
 
@@ -58,11 +59,12 @@ pub struct AbuseOptions {
     /// Number of connections that request 100 MiB per second and never read the answers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub deaf: u32,
-    /// Number of connections to the `etcd` address. One third send garbage, one third stall in the handshake of
-    /// HTTP/2, and one third never read a reply. Only the temporary cluster gets them
+    /// Number of connections to the `etcd` address. One third send garbage, one third stall in the HTTP/2 handshake,
+    /// and one third never read a reply. These connections are opened only if the benchmark starts its own temporary
+    /// cluster
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=1900))]
     pub etcd: u32,
-    /// Requests per second of the other clients, whose latency is measured
+    /// Requests per second of the ordinary clients, whose latency is measured
     #[arg(long, value_name = "PER_SECOND", default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rate: u64,
@@ -72,7 +74,7 @@ pub struct AbuseOptions {
     /// Seconds of each measurement
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = iosdb::options::seconds::<3600>)]
     pub seconds: u32,
-    /// Highest accepted ratio of the 99th percentiles with and without the abusive connections
+    /// Highest accepted ratio of the p99 latency with the abusive connections to the p99 latency without them
     #[arg(long, value_name = "TIMES", default_value_t = 2.0)]
     pub at_most: f64,
     /// Number of members of the temporary cluster, which is started if no other cluster is named
@@ -153,7 +155,7 @@ fn run_on_cluster(
     }
 }
 
-/// Waits for a leader and writes the large value that `deaf` connections request.
+/// Waits for a leader and writes the large value that the `deaf` connections request but never read.
 fn write_large_value(global: &Global) -> Result<(), CommandError> {
     let put =
         encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("the request is not too large");
@@ -204,7 +206,8 @@ struct AbuseReport {
 }
 
 impl AbuseReport {
-    /// The ratio of the 99th percentiles with and without the abusive clients: the median of all turns.
+    /// The p99 latency with the abusive clients divided by the p99 latency without them. Returns the median over all
+    /// turns.
     fn p99_ratio(&self) -> f64 {
         let p99 = |measured: &Measurement| measured.puts.value_at_quantile(0.99).max(1) as f64;
         let mut ratios: Vec<f64> =
@@ -270,7 +273,7 @@ impl AbuseReport {
             "p99 with abusive clients: {:.2} times as long (limit: {} times)\n\
              idle connections still open: {idle_still_open} of {}\n\
              connections closed for sending garbage: {garbage_closed} native, {etcd_garbage_closed} etcd\n\
-             connections closed because their handshake did not end: {handshakes_closed}\n\
+             connections closed because their handshake timed out: {handshakes_closed}\n\
              memory used by abusive clients: {memory} (limit: {} MiB)\n",
             self.p99_ratio(),
             self.p99_ratio_max,

@@ -1,4 +1,5 @@
-//! Three member processes behind a bottleneck: the relay or the slow disks.
+//! Three member processes with a bottleneck: either their links, which a TCP proxy (the relay) throttles, or their
+//! disks.
 
 use super::Bottleneck;
 use crate::{members, relay::Relay, slow_disk::SlowDisks};
@@ -6,8 +7,8 @@ use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
-/// Disables snapshots. A snapshot would use half of a slow disk's throughput during several load steps. Those steps
-/// could then not be compared with the other steps.
+/// Disables snapshots. A snapshot would use half of a slow disk's throughput during several steps of the load test.
+/// The results of those steps could then not be compared with the results of the other steps.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members and their bottleneck. The members are killed when this value is dropped.
@@ -59,7 +60,7 @@ impl ThrottledCluster {
         Ok(self.members.check()?)
     }
 
-    /// The highest round that a member has promised. Each election raises it.
+    /// The highest round (like a term in Raft) of a view that any member has promised. Each election raises it.
     pub fn highest_round(&self) -> u64 {
         let statuses = self.members.ids().filter_map(|id| self.members.get(id).status());
         statuses.map(|status| status.view.round).max().unwrap_or(0)

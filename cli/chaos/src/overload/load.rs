@@ -21,14 +21,14 @@ const CAPACITY_CLIENTS: usize = 8;
 const CAPACITY_WARM_UP: Span = Span::secs(1);
 const CAPACITY_TIMEOUT: Span = Span::secs(10);
 
-/// Writes whose outcome was reported wrongly.
+/// The numbers of writes whose outcome was reported wrongly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Audit {
     /// Reported as not done, but the key exists.
     pub not_done_but_written: usize,
     /// Reported as done, but the key does not exist.
     pub done_but_missing: usize,
-    /// Refused on the only attempt, but reported with an unknown outcome.
+    /// Sent only once and refused, so certainly not done, but reported with an unknown outcome.
     pub refused_but_unknown: usize,
 }
 
@@ -77,7 +77,7 @@ impl Writers {
         self.outcomes.audit(keys)
     }
 
-    /// Writes until the end of the measurement, and waits for all outcomes.
+    /// Sends writes until the end of the measurement, and waits for all their outcomes.
     fn run(
         &mut self,
         mut schedule: Schedule,

@@ -1,9 +1,9 @@
 //! `ios-chaos overload`: offers a cluster up to ten times the writes that its links or disks can carry.
 //!
 //! A temporary cluster runs behind a bottleneck ([`cluster`]). A few clients in a closed loop measure its capacity.
-//! Then each step is an open loop at a multiple of that capacity ([`load`]), while another client refreshes a lease. At
-//! the end the keys are read back, and compared with the outcomes of the writes. [`report`] checks the results of the
-//! steps, and [`plot`] draws them.
+//! Then the load rises in steps. In each step, an open loop offers a multiple of that capacity ([`load`]), while
+//! another client refreshes a lease. At the end the keys are read back, and compared with the outcomes of the writes.
+//! [`report`] checks the results of the steps, and [`plot`] draws them.
 
 mod cluster;
 mod load;
@@ -63,7 +63,7 @@ pub struct OverloadOptions {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bottleneck {
-    /// Each direction between two members
+    /// The link between each pair of members, in each direction
     Link,
     /// The disk of each member; needs a C compiler
     Disk,
@@ -115,7 +115,7 @@ fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledClus
             (written, refreshing.join().expect("refreshing does not panic"))
         });
         cluster.check()?;
-        // If the leader has stepped down, count one election even if no candidate has begun a round yet.
+        // If the leader has stepped down, count one election even if no candidate has begun a new view yet.
         let elections = cluster.highest_round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
         steps.push(Step { load: load_factor, offered_per_second, writes: written?, refreshes, elections });
     }
@@ -140,5 +140,5 @@ fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> RefreshStat
 }
 
 fn no_answer_error(error: StoreError) -> CommandError {
-    CommandError::new(Exit::Error, format!("the cluster does not answer without load: {error}"))
+    CommandError::new(Exit::Error, format!("the cluster does not answer, even though it is not under load: {error}"))
 }

@@ -7,7 +7,7 @@ use std::error::Error;
 
 const SIZE: (u32, u32) = (960, 420);
 const FONT: &str = "sans-serif";
-/// Colours that people with colour blindness can tell apart (Okabe and Ito).
+/// Colours that people with colour blindness can tell apart (from the Okabe-Ito palette).
 const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(0, 158, 115)];
 
 /// A line of the plot: its name, and its (load, value) points.

@@ -1,4 +1,4 @@
-//! The results of all steps, and the verdict.
+//! The report of the overload test: the results of each step (a period of constant offered load), and the verdict.
 
 use super::load::Audit;
 use iosdb::{
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 /// The minimum goodput at the highest load, as a fraction of the best step's goodput.
 const GOODPUT_SHARE_MIN: f64 = 0.8;
+/// Each refresh of the test's lease must take less than this, even under overload.
 const REFRESH_LATENCY_MAX: Span = Span::secs(1);
 /// At most this share of a step's writes may have an unknown outcome. An overloaded cluster must refuse writes, not let
 /// them time out.
@@ -104,7 +105,10 @@ impl Report {
             (all(|step| step.refreshes.failed == 0), "a refresh of the lease failed"),
             (all(|step| step.elections == 0), "the load caused an election"),
             (all(has_few_unknown), "too many writes have an unknown outcome"),
-            (self.audit.refused_but_unknown == 0, "a write that was refused at its first attempt counts as unknown"),
+            (
+                self.audit.refused_but_unknown == 0,
+                "a write that was refused at its only attempt was reported as unknown",
+            ),
             (self.audit.not_done_but_written == 0, "a write that was reported as not done took effect"),
             (self.audit.done_but_missing == 0, "a write that was reported as done is missing"),
         ];
@@ -120,7 +124,7 @@ impl Report {
         let text = format!(
             "{}: the capacity is {:.1} writes per second\n{}\
              goodput at the highest load: {:.0} % of the best (limit: {:.0} %)\n\
-             read back: {} writes took effect though not done, {} are missing though done\n",
+             read back: {} writes reported as not done took effect, {} writes reported as done are missing\n",
             self.setup,
             self.capacity,
             columns(&heading, &self.steps.iter().map(Step::row).collect::<Vec<_>>()),
@@ -149,7 +153,7 @@ impl Report {
 mod tests {
     use super::*;
 
-    /// The violations of a good run after `corrupt` has changed its last step or its audit.
+    /// Builds the report of a good run, lets `corrupt` change the last step or the audit, and returns the violations.
     fn violations(corrupt: fn(&mut Step, &mut Audit)) -> String {
         let step = |load, done_in_window| {
             let writes = Measurement { done_in_window, ..Measurement::new(0) };
@@ -169,7 +173,7 @@ mod tests {
         assert!(violations(|step, _| step.refreshes.failed = 1).ends_with("lease failed"));
         assert!(violations(|step, _| step.elections = 1).ends_with("an election"));
         assert!(violations(|step, _| step.writes.unknown.count = 1).ends_with("unknown outcome"));
-        assert!(violations(|_, audit| audit.refused_but_unknown = 1).ends_with("counts as unknown"));
+        assert!(violations(|_, audit| audit.refused_but_unknown = 1).ends_with("reported as unknown"));
         assert!(violations(|_, audit| audit.not_done_but_written = 1).ends_with("took effect"));
         assert!(violations(|_, audit| audit.done_but_missing = 1).ends_with("is missing"));
     }

@@ -5,10 +5,10 @@
 use super::*;
 use std::time::Instant;
 
-/// Both ends of a connection through the relay: n1 dials n0.
+/// Both ends of a connection through the relay: member 1 connects to member 0.
 struct RelayedPair {
     relay: Relay,
-    /// The sockets of n1 and of n0, in that order.
+    /// The two sockets, with the connecting side first: `ends[0]` belongs to member 1, and `ends[1]` to member 0.
     ends: [TcpStream; 2],
     listener: TcpListener,
 }
@@ -131,7 +131,7 @@ fn a_connection_closes_after_losing_bytes() {
 }
 
 #[test]
-fn a_reset_closes_a_connection_with_held_bytes_and_a_new_one_works() {
+fn a_reset_closes_a_connection_that_has_held_bytes_and_reconnecting_works() {
     let pair = RelayedPair::new();
     pair.relay.set(1, 0, LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     (&pair.ends[0]).write_all(b"stuck").unwrap();

@@ -45,10 +45,10 @@ fn a_report_counts_effective_faults_and_lists_the_others() {
         3 members, 2 faults in 61.0 s, seed 7
         operations: 900 done, 2 not done, 3 unknown
         operations done through etcd's protocol: 440
-        longest time without an answer: 1.2 s, at kill; after the end of a fault: 0.5 s
-        keys that were acknowledged and never written again: 45
-        changes that a watch at each member got: 900
-        locks taken: 80; writes after their release, all refused: 70; leases: 60
+        longest time without an answer: 1.2 s, at kill; longest recovery after a fault: 0.5 s
+        write-once keys whose put was acknowledged: 45
+        changes that every watch received: 900
+        locks taken: 80; writes under a released lock, all refused: 70; leases: 60
         history: 905 operations are linearizable, by revision
         verdict: ok
     "#]]

@@ -1,4 +1,4 @@
-//! `ios-chaos`: a short run with four faults, and its errors for invalid arguments.
+//! Tests of `ios-chaos`: short runs with faults, and the error messages for invalid arguments.
 
 use crate::{assert_success, ios_chaos, report};
 use iosdb_checker::{
@@ -49,7 +49,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     };
     let falsified: String = text.lines().map(|line| falsify(line) + "\n").collect();
     assert_ne!(falsified, text);
-    assert!(!check(&falsified.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
+    assert!(!check(&falsified.parse().unwrap()).is_ok(), "the checker missed a write falsely recorded as failed");
 }
 
 #[test]

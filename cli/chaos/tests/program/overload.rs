@@ -4,7 +4,7 @@ use crate::{ios_chaos, report};
 use std::{fs, process::Command};
 
 /// Runs the benchmark with a bottleneck of 8 Mbit/s and values of 20 kB, which allows 50 values per second. Other tests
-/// share the machine, so this checks no time limits; `.ci/run full` checks them.
+/// share the machine, so this test does not check time limits. `.ci/run full` checks them.
 fn measure(bottleneck: &str) {
     let root = tempfile::tempdir().unwrap();
     let options = "--mbits 8 --value-size 20000 --seconds 1 --timeout 1s --plot plot.svg --json";

@@ -1,4 +1,4 @@
-//! One connection to an etcd, and the few calls that an import or an export needs.
+//! One connection to an etcd server, and the few calls that an import or an export needs.
 
 use super::stream::{Stream, Tls};
 use iosdb_client::driver::connect;
@@ -176,7 +176,8 @@ impl EtcdClient {
         self.await_reply(call)
     }
 
-    /// Opens a call and sends one message on it. An etcd member that has no leader refuses the call.
+    /// Opens a call and sends one message on it. The header `hasleader` makes an etcd member refuse the call if that
+    /// member knows no leader.
     fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {
             if let Some(mut call) = self.client.open(path, &[("hasleader", "true")])? {

@@ -1,7 +1,7 @@
-//! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
+//! `ios export --etcd`: copies the keys and leases of Ios to an etcd cluster, in order to roll back a migration.
 //!
-//! The command compares both stores key by key and corrects etcd. It repeats this until they are equal. etcd's API has
-//! no way to raise etcd's revision, so the command ends by printing the `etcdutl` option that raises it.
+//! The command compares both stores key by key, and corrects the differences in etcd. It repeats this until the stores
+//! are equal. etcd's API cannot raise the revision, so the command ends by printing the `etcdutl` option that does so.
 
 use super::{
     COMPARISONS_MAX, CopyError, QUIET_PERIOD,
@@ -54,8 +54,8 @@ pub fn export(
         let CommandError { exit, message, .. } = error.into_command_error();
         CommandError::new(exit, format!("{message}; to resume, repeat the command with --replace"))
     })?;
-    // etcdutl adds `bump` to etcd's current revision. That revision may already be high after an earlier rollback, so
-    // it is subtracted here.
+    // etcdutl adds `bump` to etcd's current revision. The current revision may already be high after an earlier
+    // rollback, so it is subtracted here.
     let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
@@ -84,6 +84,7 @@ struct Comparison {
 
 /// The etcd keys that have not been compared yet.
 struct EtcdCursor {
+    /// The rest of the page that was last read from etcd.
     page: VecDeque<KeyValue>,
     /// Where the next page starts, or `None` after the last page.
     next: Option<Bytes>,
@@ -146,8 +147,9 @@ impl Export<'_> {
         Ok(Comparison { revision: pages.revision, keys, has_changed })
     }
 
-    /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
-    /// had no lease. Such a key cannot have expired in Ios, so a client must have written to one of the stores.
+    /// Advances the cursor `in_etcd` to the key `end`, or past the last key if `end` is `None`. Deletes from etcd every
+    /// key that the cursor passes, because Ios does not have those keys. Returns whether any deleted key had no lease.
+    /// Such a key cannot have expired in Ios, so a client must have written to one of the stores.
     fn delete_before(&mut self, in_etcd: &mut EtcdCursor, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {

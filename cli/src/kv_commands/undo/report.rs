@@ -14,8 +14,8 @@ use serde_json::{Map, Value, json};
 
 /// Text output lists at most this many writes, unless `--dry-run` is given. Keys that are left alone are always listed.
 const SHOWN_WRITES_MAX: u64 = 20;
-/// At most this many bytes of a value are shown. It is less than [`REPLACED_BYTES_MAX`], the length to which a step
-/// truncates the replaced value. So a value that the step has truncated is always shown with `...`.
+/// At most this many bytes of a value are shown. This limit is less than [`REPLACED_BYTES_MAX`], the length to which a
+/// step truncates the replaced value. So a value that the step has truncated is always shown with `...`.
 const SHOWN_BYTES_MAX: usize = REPLACED_BYTES_MAX / 2;
 
 pub struct Report {
@@ -51,7 +51,7 @@ impl Report {
         data(lines.as_bytes())
     }
 
-    /// Returns whether the plan writes anything.
+    /// Prints the totals of the plan, unless the output is JSON. Returns whether the plan writes anything.
     pub fn end_plan(&self) -> Result<bool, CommandError> {
         let counts @ Counts { restored, deleted, .. } = self.counts;
         if !self.shows_all_writes() {
@@ -90,9 +90,10 @@ impl Report {
     }
 
     pub fn interrupted(&self, error: CommandError) -> CommandError {
-        // `NotDone` would be wrong: an earlier request may have written keys.
+        // `Exit::NotDone` would be wrong, because an earlier request of this undo may have written keys.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        CommandError::new(exit, format!("{error}. Some keys may be written; the same command writes the others"))
+        let why = format!("{error}. Some keys may have been written; run the same command again to write the others");
+        CommandError::new(exit, why)
     }
 
     pub fn end(self) -> Result<Exit, CommandError> {

@@ -29,7 +29,8 @@ impl Spool {
     pub fn push(&mut self, page: Bytes) -> Result<(), CommandError> {
         self.total_bytes += page.len();
         if self.total_bytes <= MEMORY_BYTES_MAX {
-            // If the last page is smaller than a batch, the new page is merged into it.
+            // If the previous page is smaller than a full batch of undo steps, the new page is appended to it. This
+            // way, a small undo is applied as one atomic batch.
             let short_page = self.in_memory.pop_if(|last| last.len() < BATCH_BYTES_MAX).unwrap_or_default();
             self.in_memory.push([short_page, page].concat().into());
             return Ok(());

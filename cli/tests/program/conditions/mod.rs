@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Small segment files, because a faulty disk is slow to create large ones.
+/// Small segment files, because creating large ones is slow under the fault injection of `faulty_disk.c`.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
 /// The text that the runbook quotes for a condition. It must appear in the log and in the doctor's finding. The text
@@ -173,8 +173,8 @@ fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    // `etcdctl endpoint health` sends a read and the alarm request below. Reads still work. So the alarm request must
-    // fail, or `etcdctl` would not report the stall.
+    // `etcdctl endpoint health` sends two requests: a read, and the alarm request below. Reads still work while commits
+    // stall. So the alarm request must fail, or `etcdctl` would not report the stall.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }

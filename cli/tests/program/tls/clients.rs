@@ -1,7 +1,8 @@
 //! TLS on client ports: which clients are accepted, when they are disconnected, and which errors they see.
 
 use super::{
-    Protocol, assert_ends, frame, is_served_in_plain, mint, relay, run, secure, served, served_on, start_secure,
+    Protocol, assert_ends, frame, is_served_in_plain, issue_certificate, relay, run, secure, start_secure,
+    try_protocol, try_protocol_on,
 };
 use crate::fixture::{
     Cluster,
@@ -41,7 +42,8 @@ fn init_advises_adding_the_tls_table_only_if_the_configuration_lacks_it() {
 #[test]
 fn days_option_sets_the_expiry_date_of_a_certificate() {
     let cluster = Cluster::prepare(1, "");
-    // A certificate holds its dates as digits. The date is computed twice, because midnight may pass in between.
+    // A certificate stores its dates as ASCII digits, so `grep` can find them. The expected date is computed both
+    // before and after the certificate is issued, because midnight may pass in between.
     let script = r#"ios tls init --config ios.toml > table
         day() { date -ud '+3 days' +%y%m%d; }
         before=$(day)
@@ -55,8 +57,8 @@ fn all_client_ports_and_protocols_require_a_valid_certificate() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
     run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls init --dir tls/other");
-    mint(&cluster, "ca", "good", 0, |_| ());
-    mint(&cluster, "ca", "expired", 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
+    issue_certificate(&cluster, "ca", "good", 0, |_| ());
+    issue_certificate(&cluster, "ca", "expired", 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
     cluster.start_member(0);
     cluster.leader();
     let protocols = [
@@ -66,7 +68,7 @@ fn all_client_ports_and_protocols_require_a_valid_certificate() {
     ];
     for address in [cluster.client_address(0), cluster.http_address(0), cluster.etcd_address(0)] {
         for protocol in &protocols {
-            let is_served = |files| served(&cluster, address, protocol, files).is_some();
+            let is_served = |files| try_protocol(&cluster, address, protocol, files).is_some();
             assert!(is_served(Some("good")) && is_served(Some("users/root")), "{address} {}", protocol.0);
             assert!(!is_served(None) && !is_served_in_plain(address, protocol), "{address} {}", protocol.0);
             for bad in ["other/users/root", "expired", "users/gone", "n0/member", "n0/peer"] {
@@ -78,12 +80,14 @@ fn all_client_ports_and_protocols_require_a_valid_certificate() {
 
 #[test]
 fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
-    // Workers and the node's own thread must behave alike.
+    // Connections must behave alike whether worker threads or the node's own thread serve them.
     for threads in [0, 2] {
         let cluster = start_secure(1, &format!("[node]\nthreads = {threads}\n"));
         run(&cluster, "ios tls issue billing");
-        mint(&cluster, "ca", "brief", 0, |it| it.not_after = (SystemTime::now() + Duration::from_secs(3)).into());
-        let open = |files| served(&cluster, cluster.client_address(0), &native(), Some(files));
+        issue_certificate(&cluster, "ca", "brief", 0, |it| {
+            it.not_after = (SystemTime::now() + Duration::from_secs(3)).into()
+        });
+        let open = |files| try_protocol(&cluster, cluster.client_address(0), &native(), Some(files));
         let [brief, billing, mut root] = ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
         assert_ends(brief, "an expired certificate");
         // Update the revocation list as Kubernetes updates a volume: by swapping a symbolic link.
@@ -91,7 +95,8 @@ fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
         run(&cluster, "cd tls; ln -s ../new next/trust; ios tls revoke billing --dir next; ln -s new t; mv -T t trust");
         assert_ends(billing, "a revoked certificate");
         assert!(open("users/billing").is_none());
-        // Drain the first response, of which one byte was read before. The second response has the same length.
+        // The connection of `root` must still work. `try_protocol` has read one byte of the first response, so drain
+        // the rest. Then send the request again, and expect a response of the same length.
         let first = root.read(&mut [0; 4096]).unwrap();
         root.write_all(&native().1).and_then(|()| root.read_exact(&mut vec![0; first + 1])).unwrap();
     }
@@ -104,7 +109,7 @@ fn plaintext_clients_are_served_and_counted_until_tls_is_required() {
         secure(&mut cluster);
         cluster.start_member_with_setup(0, &format!("export IOS_TLS_CLIENTS={mode}"));
         let address = cluster.client_address(cluster.leader());
-        assert!(is_served_in_plain(address, &native()) && served(&cluster, address, &native(), None).is_none());
+        assert!(is_served_in_plain(address, &native()) && try_protocol(&cluster, address, &native(), None).is_none());
         assert!(get(address, "/metrics").1.contains("\nios_client_plaintext_connections_total 2\n"));
         let members = ask(address, "POST /v3/cluster/member/list", "", b"{}").2;
         assert!(String::from_utf8(members).unwrap().contains(&format!("{scheme}://{}", cluster.etcd_address(0))));
@@ -151,7 +156,7 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
         (format!("https://{endpoint} --cacert ca --cert cert --cert-key key"), (3, "")),
         (format!("https://{endpoint}"), (2, "needs --cacert")),
         (format!("{endpoint}"), (6, "it speaks only TLS")),
-        (format!("{endpoint} --cacert ca"), (6, "it requires a certificate of the client")),
+        (format!("{endpoint} --cacert ca"), (6, "it requires a client certificate")),
         (format!("{endpoint} --cacert stranger/trust/ca.crt"), (6, "is not in this client's CA file")),
         (format!("{other_name} --cacert ca --cert cert --cert-key key"), (6, "not valid for name")),
         (format!("{plain} --cacert ca"), (6, "it does not speak TLS")),
@@ -194,7 +199,8 @@ fn non_loopback_listener_needs_tls_or_insecure_opt_in() {
 fn new_connection_must_finish_its_handshake_before_it_evicts_an_authenticated_one() {
     let cluster = start_secure(1, "[node]\nclients_max = 8\n");
     let address = cluster.client_address(0);
-    let users: Vec<_> = (0..8).map(|_| served(&cluster, address, &native(), Some("users/root")).unwrap()).collect();
+    let users: Vec<_> =
+        (0..8).map(|_| try_protocol(&cluster, address, &native(), Some("users/root")).unwrap()).collect();
     let is_closed = |mut socket: &TcpStream| {
         socket.set_nonblocking(true).unwrap();
         !std::io::copy(&mut socket, &mut std::io::sink()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
@@ -210,6 +216,6 @@ fn new_connection_must_finish_its_handshake_before_it_evicts_an_authenticated_on
     stranger.write_all(b"this is no TLS").unwrap();
     assert_ends(stranger, "a connection without TLS");
     assert_eq!(closed(), 0);
-    let _user = served_on(&cluster, from_other_host(), &native(), Some("users/root")).unwrap();
-    eventually("the other host gets a place", || closed() > 0);
+    let _user = try_protocol_on(&cluster, from_other_host(), &native(), Some("users/root")).unwrap();
+    eventually("the authenticated connection from the other host evicts an older one", || closed() > 0);
 }

@@ -1,6 +1,8 @@
 //! TLS between members: authentication, admission and removal of peers.
 
-use super::{Protocol, assert_ends, frame, is_served_in_plain, mint, peer, run, secure, served, start_secure};
+use super::{
+    Protocol, assert_ends, frame, is_served_in_plain, issue_certificate, peer, run, secure, start_secure, try_protocol,
+};
 use crate::fixture::{
     Cluster, TIMEOUT, code_and_text, connect, eventually,
     members::{listed, voters},
@@ -19,11 +21,11 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(2);
     run(&cluster, "ios tls init --config ios.toml --dir tls/other");
-    mint(&cluster, "peer-ca", "good", 2, |_| ());
-    mint(&cluster, "peer-ca", "expired", 2, |params| params.not_after = date_time_ymd(2020, 1, 1));
-    mint(&cluster, "ca", "client-with-the-host", 2, |_| ());
+    issue_certificate(&cluster, "peer-ca", "good", 2, |_| ());
+    issue_certificate(&cluster, "peer-ca", "expired", 2, |params| params.not_after = date_time_ymd(2020, 1, 1));
+    issue_certificate(&cluster, "ca", "client-with-the-host", 2, |_| ());
     let address = cluster.peer_address(0);
-    let link = |id, files| served(&cluster, address, &peer(id), files);
+    let link = |id, files| try_protocol(&cluster, address, &peer(id), files);
     assert!(link(2, Some("good")).is_some() && link(2, Some("n2/peer")).is_some());
     assert!(link(2, None).is_none() && !is_served_in_plain(address, &peer(2)));
     for bad in ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"] {
@@ -35,11 +37,14 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
     assert!(code == 6 && text.contains("no TLS connection"), "{text}");
 
-    mint(&cluster, "peer-ca", "brief", 2, |it| it.not_after = (SystemTime::now() + Duration::from_secs(3)).into());
-    for (files, change) in [("brief", ":"), ("n2/peer", "ios tls revoke n2")] {
+    issue_certificate(&cluster, "peer-ca", "short-lived", 2, |params| {
+        params.not_after = (SystemTime::now() + Duration::from_secs(3)).into();
+    });
+    // An open link must end when its certificate expires or is revoked. The shell command `:` does nothing.
+    for (files, shell_command) in [("short-lived", ":"), ("n2/peer", "ios tls revoke n2")] {
         let (mut stream, started) = (link(2, Some(files)).unwrap(), Instant::now());
-        run(&cluster, change);
-        // The member repeats its Hello, so the link is never silent.
+        run(&cluster, shell_command);
+        // The member keeps repeating its `Hello` message, so reads return data for as long as the link is up.
         while std::io::Read::read(&mut stream, &mut [0; 4096]).is_ok_and(|length| length > 0) {
             assert!(started.elapsed() < TIMEOUT, "the link with {files} is still up");
         }
@@ -68,9 +73,9 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     let new = cluster.add_machine();
     run(&cluster, "ios tls renew 3 --config ios.toml");
     cluster.start_new_disk(new, &[]);
-    eventually("all members refuse the new one", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
+    eventually("all members refuse the new member", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
     eventually("the new member logs why it waits", || {
-        cluster.log(new).contains("the file that `admitted` in [tls] names")
+        cluster.log(new).contains("the file named by `admitted` in [tls]")
     });
     eventually("the new member answers, but has applied nothing", || {
         cluster.status(new).is_some_and(|status| status.applied.0 == 0)
@@ -84,7 +89,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     cluster.ios(&["member", "remove", "2"]);
     assert_eq!(cluster.wait(2), Some(0), "n2 learns of its removal");
     let is_refused =
-        |cluster: &Cluster, id| served(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
+        |cluster: &Cluster, id| try_protocol(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
     eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_refused(&cluster, id)));
 
     // The configuration file still lists n2, but a restart must not readmit n2.
@@ -105,14 +110,14 @@ fn shared_ca_for_peers_and_clients_requires_peer_names() {
     let mut cluster = Cluster::prepare(2, "");
     secure(&mut cluster);
     for (name, id) in [("m0", 0), ("m1", 1), ("client", 1)] {
-        mint(&cluster, "ca", name, id, |_| ());
+        issue_certificate(&cluster, "ca", name, id, |_| ());
     }
     run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
     cluster.start_member(0);
     assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("peer_names = ["));
     cluster.edit_config(|text| text + "peer_names = ['m0', 'm1']\n");
     cluster.start_member(0);
-    let is_served = |files| served(&cluster, cluster.peer_address(0), &peer(1), Some(files)).is_some();
+    let is_served = |files| try_protocol(&cluster, cluster.peer_address(0), &peer(1), Some(files)).is_some();
     assert!(is_served("m1") && !is_served("client"));
 }
 
@@ -128,12 +133,12 @@ fn automatic_replacement_needs_a_client_certificate() {
 fn stalled_handshakes_are_closed_and_do_not_block_others() {
     let mut cluster = start_secure(2, "");
     cluster.kill(1);
-    let begin = |address| {
+    let begin_handshake = |address| {
         let mut socket = connect(address);
         socket.write_all(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").unwrap();
         socket
     };
-    let sockets = [cluster.peer_address(0), cluster.client_address(0)].repeat(150).into_iter().map(begin);
+    let sockets = [cluster.peer_address(0), cluster.client_address(0)].repeat(150).into_iter().map(begin_handshake);
     let sockets: Vec<_> = sockets.collect();
     cluster.start_member(1);
     cluster.ios(&["put", "a", "1"]);

@@ -25,7 +25,7 @@ use std::{
 
 const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
-/// Runs shell commands in the directory of a cluster. They can call `ios`.
+/// Runs shell commands in the directory of a cluster. The commands can call `ios`.
 fn run(cluster: &Cluster, script: &str) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -47,7 +47,8 @@ fn start_secure(members: u8, settings: &str) -> Cluster {
     cluster
 }
 
-/// Runs commands like [`run`], with the certificate of `root`. Every password prompt gets the word `marker`.
+/// Runs commands like [`run`], with the certificate of `root`. Every password prompt is answered with the word
+/// `marker`.
 fn run_as_root(cluster: &Cluster, script: &str) {
     let [ca, certificate, key] = ROOT_FILES;
     let variables =
@@ -55,9 +56,10 @@ fn run_as_root(cluster: &Cluster, script: &str) {
     run(cluster, &format!("export {variables}; ios() {{ echo marker | '{IOS}' \"$@\"; }}; {script}"));
 }
 
-/// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The certificate is issued by `ca` for the host of member
-/// `id`, with unrestricted usage. `change` can modify it before signing.
-fn mint(cluster: &Cluster, ca: &str, name: &str, id: usize, change: impl FnOnce(&mut CertificateParams)) {
+/// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The certificate is issued by the authority `ca` for the
+/// host of member `id`, and has no restrictions on key usage. `change` can modify the certificate's parameters before
+/// it is signed.
+fn issue_certificate(cluster: &Cluster, ca: &str, name: &str, id: usize, change: impl FnOnce(&mut CertificateParams)) {
     let directory = cluster.root.path().join("tls");
     let ca_key =
         KeyPair::from_pem(&fs::read_to_string(directory.join(format!("authority/{ca}.key"))).unwrap()).unwrap();
@@ -99,13 +101,19 @@ fn peer(id: u8) -> Protocol {
 
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Sends the first message of a protocol over TLS. Returns the connection if the member responds. `files` is the path
-/// of a certificate and its key in the directory `tls`, without the extension.
-fn served(cluster: &Cluster, address: SocketAddr, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
-    served_on(cluster, connect(address), protocol, files)
+/// Sends the first message of a protocol over TLS. Returns the connection if the member responds. `files` selects the
+/// client certificate: it is the common path of the `.crt` and `.key` files, relative to the directory `tls` and
+/// without the extension.
+fn try_protocol(cluster: &Cluster, address: SocketAddr, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
+    try_protocol_on(cluster, connect(address), protocol, files)
 }
 
-fn served_on(cluster: &Cluster, socket: TcpStream, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
+fn try_protocol_on(
+    cluster: &Cluster,
+    socket: TcpStream,
+    protocol: &Protocol,
+    files: Option<&str>,
+) -> Option<TlsStream> {
     let address = socket.peer_addr().unwrap();
     let path = |name: String| cluster.root.path().join("tls").join(name);
     let ca = path(format!("trust/{}.crt", if protocol.0 == "ios-peer" { "peer-ca" } else { "ca" }));
@@ -113,24 +121,25 @@ fn served_on(cluster: &Cluster, socket: TcpStream, protocol: &Protocol, files: O
     let config = client_config(&ca, client_files.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
     let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
     let answer = stream.write_all(&protocol.1).and_then(|()| stream.read_exact(&mut [0]));
-    assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "neither served nor closed");
+    assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "no response, yet still open");
     answer.ok().map(|()| stream)
 }
 
-/// Like [`served`], without TLS. A TLS alert does not count as a response.
+/// Whether the member responds to the first message of a protocol that is sent without TLS. A TLS alert does not count
+/// as a response.
 fn is_served_in_plain(address: SocketAddr, protocol: &Protocol) -> bool {
     let (mut socket, mut first) = (connect(address), [0]);
     socket.write_all(&protocol.1).and_then(|()| socket.read_exact(&mut first)).is_ok() && first != [0x15]
 }
 
-/// Reads until the member closes the connection. Panics if it stays open and silent.
+/// Reads until the member closes the connection. Panics if the connection stays open and silent.
 fn assert_ends(mut stream: impl Read, what: &str) {
     let end = std::io::copy(&mut stream, &mut std::io::sink());
     assert!(!end.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {what}");
 }
 
-/// Forwards all connections from one address to another, until the process ends. Returns the bytes that have passed,
-/// for each direction of each connection.
+/// Forwards all connections from one address to another, until the process ends. Returns a growing record of the
+/// forwarded bytes, with one buffer for each direction of each connection.
 fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
     let (listener, capture) = (TcpListener::bind(from).unwrap(), Arc::new(Mutex::new(Vec::<Vec<u8>>::new())));
     let copy = |capture: Arc<Mutex<Vec<Vec<u8>>>>, mut source: TcpStream, mut sink: TcpStream| {

@@ -56,7 +56,7 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
     cluster.kill(0);
     cluster.leader();
     let (code, text) = code_and_text(cluster.command(&["recover", "seal"]).arg(cluster.data(0)));
-    assert!(code != 0 && text.contains("leads"), "it sees that the cluster runs: {text}");
+    assert!(code != 0 && text.contains("leads"), "`recover seal` sees that the cluster is running: {text}");
     let mut without_tls = cluster.command(&["recover", "seal"]);
     ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().for_each(|name| _ = without_tls.env_remove(name));
     assert!(code_and_text(without_tls.arg(cluster.data(0))).1.contains("a quorum may still run"));
@@ -65,15 +65,15 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
 #[test]
 fn dev_prints_working_tls_environment_variables() {
     let dev = Dev::start(&["--tls", "-n", "2"]);
-    let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  ")).unwrap();
+    let export = dev.printed.lines().find_map(|line| line.strip_prefix("before any ios command, run:  ")).unwrap();
     let put = format!("{} put a 1 --timeout 15s --endpoints 127.0.0.1:{}", crate::fixture::IOS, dev.port);
     assert_success(&Command::new("sh").args(["-c", &format!("{export}; {put}")]).output().unwrap());
     assert!(code_and_text(Command::new("sh").args(["-c", &put])).1.contains("it speaks only TLS"));
     dev.stop();
 }
 
-/// Writes, reads and backs up a value while all advertised addresses lead through relays. Returns whether the value
-/// appeared in `[peer traffic, client traffic]`.
+/// Writes, reads and backs up a value while all traffic passes through relays that capture it. Returns whether the
+/// value appeared in `[peer traffic, client traffic]`.
 fn is_value_seen(has_tls: bool) -> [bool; 2] {
     const VALUE: &str = "the-crown-jewels";
     let mut cluster = Cluster::prepare_with_config(3, |hosts| {
@@ -116,8 +116,8 @@ struct Load {
 
 impl Load {
     const CLIENTS: usize = 256;
-    /// Connections shared by all clients. Kept low, because one unoptimized thread redoes all handshakes after each
-    /// restart.
+    /// The number of connections that all clients share. It is low because a single thread, in an unoptimized build,
+    /// repeats all TLS handshakes after each restart of a member.
     const CONNECTIONS: usize = 32;
     const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -156,7 +156,7 @@ impl Load {
         assert!(!self.thread.is_finished(), "an operation has failed");
     }
 
-    /// Returns the number of writes.
+    /// Stops the clients, and returns the number of completed writes.
     fn stop(self) -> u64 {
         self.advance();
         self.stop.store(true, Relaxed);
@@ -175,7 +175,7 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
             cluster.signal(id, Signal::TERM);
             assert_eq!(cluster.wait(id), Some(0));
             cluster.start_member_with_setup(id, &format!("export IOS_TLS_CLIENTS={mode} IOS_TLS_PEERS={mode}"));
-            eventually("it is back", || {
+            eventually("the restarted member has rejoined", || {
                 cluster.status(id).is_some_and(|it| it.leader.is_some() && it.reachable.len() == 3)
             });
         }
@@ -220,6 +220,7 @@ fn doctor_reports_insecure_settings() {
     assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "wrong", "{checks:?}");
     run_as_root(&cluster, "ios user add root; ios auth enable");
     cluster.kill(0);
+    // Returns the failed checks, each by its number in the CIS Kubernetes Benchmark.
     let mut failed_checks = |setup: &str| {
         cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
         // Without `client_ca`, clients can authenticate only by password.
@@ -229,9 +230,9 @@ fn doctor_reports_insecure_settings() {
         let failed = checks.iter().filter(|check| check["result"] != "ok").map(|check| check["cis"].as_str().unwrap());
         let mut failed: Vec<&str> = failed.collect();
         assert_eq!((checks.len() >= 8, code), (true, if failed.is_empty() { 0 } else { 8 }));
-        // Tests may run as root.
+        // Check 1.1.12 fails exactly if the test runs as the operating system's root user.
         assert_eq!(failed.contains(&"1.1.12"), rustix::process::geteuid().is_root());
-        failed.retain(|point| *point != "1.1.12");
+        failed.retain(|number| *number != "1.1.12");
         failed.join("; ")
     };
     assert_eq!(failed_checks(":"), "");

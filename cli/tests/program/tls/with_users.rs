@@ -1,6 +1,8 @@
 //! TLS and users together: how clients authenticate, and which rights members and tools need once authentication is on.
+//!
+//! A user that is added without `--no-password` gets the password `marker` (see `run_as_root`).
 
-use super::{ROOT_FILES, mint, run, run_as_root, secure, start_secure};
+use super::{ROOT_FILES, issue_certificate, run, run_as_root, secure, start_secure};
 use crate::fixture::{
     Cluster, IOS, assert_success, clean, code_and_text,
     dev::Dev,
@@ -18,7 +20,7 @@ fn certificate(stem: &str) -> String {
     format!("--cert tls/{stem}.crt --cert-key tls/{stem}.key")
 }
 
-/// Runs `ios` in the directory of the cluster, and returns its exit code and all that it prints.
+/// Runs `ios` in the directory of the cluster, and returns its exit code and everything that it prints.
 fn ios(cluster: &Cluster, line: &str) -> (i32, String) {
     let arguments: Vec<&str> = line.split_whitespace().collect();
     code_and_text(cluster.command(&arguments).env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path()))
@@ -60,7 +62,8 @@ fn password_takes_precedence_over_client_certificate() {
 fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
-    ["m0", "other"].into_iter().for_each(|name| mint(&cluster, "ca", name, 0, |_| ()));
+    // One CA signs both certificates, but only `m0` is listed as the name of a member.
+    ["m0", "other"].into_iter().for_each(|name| issue_certificate(&cluster, "ca", name, 0, |_| ()));
     run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
     cluster.edit_config(|text| text + "peer_names = ['m0']\n");
     cluster.start_member(0);
@@ -70,7 +73,7 @@ fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate("m0")), "OK");
 }
 
-/// Starts three members with authentication and two users: the operator `ops`, and `eve`, who has no role.
+/// Starts three members with authentication, and adds two users: `ops` is an operator, and `eve` has no role.
 fn start_protected(settings: &str) -> Cluster {
     let cluster = start_secure(3, settings);
     let users = "ios user add ops --role ios:operator --no-password; ios user add eve --no-password";
@@ -84,7 +87,7 @@ fn as_user(cluster: &Cluster, user: &str) -> String {
     format!("export IOS_CERT={stem}.crt IOS_CERT_KEY={stem}.key")
 }
 
-/// Destroys the disk of a follower, and returns its id and the address of the leader.
+/// Destroys the disk of a follower, and returns the follower's id and the address of the leader.
 fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
     let leader = cluster.leader();
     let lost = (leader + 1) % 3;
@@ -161,7 +164,7 @@ fn dev_restarts_with_authentication_enabled() {
         let directory = tempfile::tempdir().unwrap();
         let options = [&["-n", "1", "--data", directory.path().to_str().unwrap()], options].concat();
         let dev = Dev::start(&options);
-        let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  "));
+        let export = dev.printed.lines().find_map(|line| line.strip_prefix("before any ios command, run:  "));
         let script =
             format!("{}\nios() {{ '{IOS}' \"$@\" --config ios.toml; }}; {ENABLE_AUTH}", export.unwrap_or_default());
         let mut shell = Command::new("sh");

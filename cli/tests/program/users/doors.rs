@@ -22,7 +22,7 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const FORBIDDEN: &str = "etcdserver: permission denied";
 /// The methods of etcd that every user may call.
-const FOR_USERS: &[&str] =
+const METHODS_FOR_ALL_USERS: &[&str] =
     &["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus", "Revision", "WhoAmI", "Top", "Clients"];
 
 /// A length-delimited field of a protobuf message.
@@ -30,7 +30,7 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, bytes.len() as u8], bytes].concat()
 }
 
-/// A valid request about the key `k`, or about the lease 7, which belongs to root.
+/// An encoded, valid request for `method`. The request is about the key `k` or about root's lease with the id 7.
 fn request_of(method: &str) -> Vec<u8> {
     let key = field(1, b"k");
     match method {
@@ -69,6 +69,7 @@ fn grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
     }
 }
 
+/// The last segment of a path, which for gRPC is the name of the method.
 fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap()
 }
@@ -131,10 +132,10 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
         let by_grpc = METHODS.iter().map(|path| (name_of(path), *path, grpc(address, path, token)));
         let by_json = paths.iter().map(|(name, path)| (&**name, &**path, json(address, path, token)));
         for (name, path, answer) in by_grpc.chain(by_json) {
-            let is_open = path.contains("Health") || refusal == FORBIDDEN && FOR_USERS.contains(&name);
+            let is_allowed = path.contains("Health") || refusal == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
             let expected = if name == "Authenticate" { "authentication failed" } else { refusal };
             assert!(
-                if is_open { !answer.contains("etcdserver") } else { answer.contains(expected) },
+                if is_allowed { !answer.contains("etcdserver") } else { answer.contains(expected) },
                 "{path}: {answer}"
             );
         }
@@ -225,7 +226,7 @@ fn every_native_request_checks_its_caller() {
         Admin::Snapshot { above: Index(0) }.into(),
         Admin::SnapshotBlock { seal, number: 0 }.into(),
     ];
-    let for_users: [Body; 8] = [
+    let for_all_users: [Body; 8] = [
         Admin::Status.into(),
         Admin::Survey(Topic::Top).into(),
         Admin::Survey(Topic::Clients).into(),
@@ -237,18 +238,18 @@ fn every_native_request_checks_its_caller() {
     ];
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
         let mut stranger = open(login);
-        for body in privileged.iter().chain(&for_users) {
+        for body in privileged.iter().chain(&for_all_users) {
             assert_eq!(refusal(stranger.ask(body.clone())), Some(Refusal::Denied(denial)), "{body:?}");
         }
     }
     let forbidden = Some(Refusal::Denied(Denial::Forbidden));
     privileged.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), forbidden, "{body:?}"));
-    for_users.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), None, "{body:?}"));
+    for_all_users.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), None, "{body:?}"));
     assert_eq!(refusal(root.ask(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
 }
 
 #[test]
-fn sessions_have_owners_and_revocation_cancels_a_watch() {
+fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), Some(login));
     let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));
@@ -260,8 +261,9 @@ fn sessions_have_owners_and_revocation_cancels_a_watch() {
     }
     assert_eq!(refusal(root.ask(secret)), None);
 
-    // The gateway's session still belongs to the member, although eve's write is the first to use it. So eve cannot
-    // close that session, and root's write still succeeds afterwards.
+    // HTTP requests share a session of the gateway. That session belongs to the member, even if eve's write is the
+    // first to use it. So when eve tries to close every earlier session, the gateway's session stays open, and root's
+    // write still succeeds afterwards.
     as_root(&cluster, &["role", "add", "r"]);
     as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
     as_root(&cluster, &["user", "grant", "eve", "r"]);

@@ -1,4 +1,5 @@
-//! Tests of users and roles against real members. The password of each user is `marker-NAME`.
+//! Tests of users and roles against real members. The password of each user is `marker-NAME`, so that a search for
+//! `marker-` finds any password that has leaked into a file.
 
 mod doors;
 mod usage;
@@ -34,14 +35,15 @@ fn command_of(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a command as root, and asserts success. A password prompt gets `marker-NAME`, where NAME is the third argument.
+/// Runs a command as root, and asserts success. If the command asks for a password, as `user add NAME` does, the answer
+/// is `marker-NAME`, where NAME is the third argument.
 fn as_root(cluster: &Cluster, arguments: &[&str]) {
     let password = format!("marker-{}\n", arguments.get(2).unwrap_or(&""));
     assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
 }
 
-/// Starts a cluster with authentication, and returns it with its leader's id.
-/// The user `eve` has no role. Clusters of more than one member use worker threads.
+/// Starts a cluster with authentication, and returns it with its leader's id. The cluster has the users `root` and
+/// `eve`, and `eve` has no role. Clusters of more than one member use worker threads.
 fn protected(members: u8) -> (Cluster, u8) {
     let cluster = Cluster::start(members, if members > 1 { "[node]\nthreads = 2" } else { "" });
     cluster.leader();
@@ -55,6 +57,7 @@ fn protected(members: u8) -> (Cluster, u8) {
     (cluster, leader)
 }
 
+/// The header for HTTP basic authentication as `user`.
 fn basic(user: &str) -> String {
     format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:marker-{user}")))
 }

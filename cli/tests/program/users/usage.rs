@@ -13,25 +13,25 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
     let (mut watch, body) = (connect(cluster.etcd_address(1)), r#"{"create_request": {"key": "c2VjcmV0"}}"#);
     let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic("root"));
     write!(watch, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    let views = |command| {
-        let view = |user| command_of(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
-        let views = ["ada", "eve", "root"].map(|user| serde_json::from_slice::<Value>(&view(user)).unwrap());
-        let [ada, eve, _] = views.each_ref().map(Value::to_string);
+    let outputs_by_user = |command| {
+        let output_for = |user| command_of(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
+        let outputs = ["ada", "eve", "root"].map(|user| serde_json::from_slice::<Value>(&output_for(user)).unwrap());
+        let [ada, eve, _] = outputs.each_ref().map(Value::to_string);
         assert!(!ada.contains("secret") && !ada.contains("vault"), "{ada}");
         assert!(!eve.contains("secret") && !eve.contains("ada/"), "{eve}");
-        views
+        outputs
     };
     eventually("each user sees only the requests that it may see", || {
         ask(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
         ask(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
-        let [ada, eve, root] = views("top");
+        let [ada, eve, root] = outputs_by_user("top");
         has_row(&ada["clients"], json!({"user": "ada", "key": "ada/k"}))
             && has_row(&ada["prefixes"], json!({"prefix": "ada/"}))
             && has_row(&eve["clients"], json!({"user": "root", "program": "vault"}))
             && has_row(&root["prefixes"], json!({"prefix": "secret/"}))
     });
     eventually("each user sees only the connections that it may see", || {
-        let [ada, eve, root] = views("clients");
+        let [ada, eve, root] = outputs_by_user("clients");
         (ada["watch_count"] == 0 && has_row(&ada["connections"], json!({"user": "ada"})))
             && has_row(&eve["connections"], json!({"user": "root", "program": "vault", "watches": 1}))
             && has_row(&root["watches"], json!({"key": "secret"}))

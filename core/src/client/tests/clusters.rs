@@ -105,11 +105,12 @@ fn client_with_a_single_endpoint_accepts_any_cluster() {
 }
 
 #[test]
-fn cluster_is_chosen_under_any_addresses_if_a_quorum_answers() {
+fn cluster_is_chosen_through_aliases_of_its_addresses_if_a_quorum_answers() {
     let alias = |node| Member(node, OWN_CLUSTER, "10.0.0.");
     for third in [alias(2), Down, Silent] {
         assert_chooses(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
-        // The client is given the address that the cluster reports for n0: first instead of the alias, then with it.
+        // The cluster reports the address 10.0.0.0 for the member with the alias n0. The client is given that address
+        // first in place of the alias, and then in addition to the alias.
         assert_chooses(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(
@@ -121,7 +122,8 @@ fn cluster_is_chosen_under_any_addresses_if_a_quorum_answers() {
     let only_member = Member(0, FOREIGN_CLUSTER, "127.0.0.");
     assert_chooses(&[("localhost", only_member), ("127.0.0.0", only_member)], Some(FOREIGN_CLUSTER));
     assert_chooses(&[("n0", Member(0, FOREIGN_CLUSTER, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OWN_CLUSTER));
-    // No quorum of n0's cluster answers, so it could commit nothing. The other endpoints might belong to any cluster.
+    // No cluster is chosen. No quorum of n0's cluster answers, so that cluster could commit nothing, and the other
+    // endpoints might belong to any cluster.
     assert_chooses(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
 }
 
@@ -138,7 +140,7 @@ fn error_names_the_cluster_of_each_endpoint() {
     let foreign = Member(0, FOREIGN_CLUSTER, "a");
     assert_eq!(
         chosen_cluster(&[("a0", foreign), ("a1", Down), ("a2", Silent)]).unwrap_err(),
-        "the endpoints are not known to be of one cluster: a0 belongs to cluster 00000000000000000000000000000009, \
+        "the endpoints may belong to different clusters: a0 belongs to cluster 00000000000000000000000000000009, \
          which has 1 member; a1 does not answer; a2 does not answer. Name endpoints of one cluster only, or start the \
          members that do not answer"
     );
@@ -148,13 +150,14 @@ fn error_names_the_cluster_of_each_endpoint() {
     assert!(both.iter().all(|part| why.contains(part)), "{why}");
     assert_eq!(
         chosen_cluster(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
-        "the cluster is not bootstrapped yet, which needs all of its members: a0 belongs to no cluster yet; a1 does \
+        "the cluster is not bootstrapped yet, and bootstrap needs all members: a0 belongs to no cluster yet; a1 does \
          not answer"
     );
     assert_eq!(chosen_cluster(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");
 }
 
-/// The foreign member answers first, and even answers a request that it never received.
+/// A member is *unconfirmed* until the client knows that the member belongs to the client's cluster. Here the member of
+/// a foreign cluster answers first, and even answers a request that it never received.
 #[test]
 fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     let mut harness = Harness::without_cluster(addresses(2), options());
@@ -231,7 +234,7 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
 }
 
 #[test]
-fn joined_client_uses_the_given_cluster() {
+fn client_keeps_the_first_cluster_that_is_passed_to_join() {
     let mut harness = Harness::without_cluster(addresses(1), options());
     harness.client.join(OWN_CLUSTER.id);
     harness.client.join(FOREIGN_CLUSTER.id);

@@ -1,4 +1,6 @@
 //! Tests of the choice of endpoints: redirects, dead endpoints, overloaded nodes.
+//!
+//! `e1` is an endpoint and `n1` is a node. The *ring* is the cyclic order in which the client tries the endpoints.
 
 use super::*;
 use crate::message::ANNOUNCEMENT;
@@ -27,8 +29,9 @@ fn redirect_moves_all_operations_to_the_leader() {
     "#]]);
 }
 
-/// Runs a client with one read. The node at endpoint `i` always refuses it with `answers[i]`, or stays silent if that
-/// is `None`. Only the endpoint `leader` serves the read. Returns the number of refusals before the leader is found.
+/// Runs a client with one read. Only the endpoint `leader` serves the read. The node at any other endpoint `i` always
+/// refuses the read with `answers[i]`, or stays silent if `answers[i]` is `None`. Returns the number of refusals before
+/// the leader is found.
 fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
     let mut harness =
         Harness::with_options(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
@@ -77,7 +80,7 @@ fn leader_is_found_despite_wrong_redirects() {
     // Nodes redirect to a node that knows no leader. That node is second in the ring in one case, first in the other.
     assert!(refusals_until_leader(&[redirect(1), no_leader(), redirect(1), redirect(1), no_leader()], 4) <= 10);
     assert!(refusals_until_leader(&[no_leader(), redirect(0), redirect(0), redirect(0), no_leader()], 4) <= 10);
-    // One node redirects to a node whose endpoint is unknown. The unidentified endpoints are dead.
+    // One node redirects to a node whose endpoint is unknown. The endpoints that might belong to that node are dead.
     assert!(refusals_until_leader(&[redirect(9), no_leader(), None, None, no_leader()], 1) <= 3);
     assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), no_leader()], 4) <= 10);
 }
@@ -252,7 +255,8 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     "#]]);
 }
 
-/// After a lost answer to `Members` or a leader change, a client must not be stuck with the only member that it knows.
+/// A client must not be stuck with the only member that it knows, even if the leader changes or the answer to `Members`
+/// is lost.
 #[test]
 fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
@@ -348,7 +352,8 @@ fn attempt_timeout_grows_for_a_slow_node() {
     harness.submit(1, Access::Read, Span::secs(10)).up(0);
     // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
-    // The client's next deadline is for sending `Inquire`, which is due after half of the timeout.
+    // The client's next deadline is for sending `Inquire`. That happens after half of the timeout, so the timeout is
+    // twice the time until the deadline.
     let timeout = |harness: &Harness| harness.client.deadline().unwrap().since(harness.now).times(2);
     while harness.client.outstanding() > 0 {
         let sent_at = harness.now;

@@ -1,7 +1,7 @@
-//! A randomised test against a hostile cluster: it breaks connections, loses and delays requests, changes leaders, and
-//! drops sessions. Sometimes a member of another cluster answers at one of the client's endpoints. The only guarantee
-//! is that no message arrives twice on a connection. In the end, the executed requests are compared with the outcomes
-//! that the client reported.
+//! A randomised test of the client against a hostile cluster. The cluster breaks connections, loses and delays
+//! requests, changes leaders, and drops sessions. Sometimes a member of another cluster answers at one of the client's
+//! endpoints. The only guarantee is that no message arrives twice on a connection. In the end, the executed requests
+//! are compared with the outcomes that the client reported.
 
 use super::*;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -34,6 +34,7 @@ struct PendingRequest {
 #[derive(Default)]
 struct ServerSession {
     last_active: Time,
+    /// The client no longer needs the replies up to this sequence number.
     acked: u64,
     replies: BTreeMap<u64, Revision>,
 }
@@ -67,7 +68,8 @@ struct World {
 }
 
 impl World {
-    /// With odd seeds, the client is given only one endpoint. A member reports all addresses or, at times, only `a0`.
+    /// With an odd seed, the client is given only one endpoint, and must learn the others from the members. A member
+    /// usually reports all addresses, but sometimes only the first one.
     fn new(seed: u64) -> Self {
         let given_endpoints = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
@@ -140,7 +142,7 @@ impl World {
                 ClientOutput::Send { endpoint, request } => {
                     let connection = self.connections.get_mut(&endpoint.0).expect("requests need an open connection");
                     let is_greeting = matches!(request, ClientRequest { body: Body::Members, .. });
-                    assert!(is_greeting || !connection.is_foreign, "a foreign member is sent {request:?}");
+                    assert!(is_greeting || !connection.is_foreign, "{request:?} was sent to another cluster");
                     connection.requests.push_back(request);
                 }
                 ClientOutput::Learned { endpoint, address } => {
@@ -152,8 +154,10 @@ impl World {
                     assert_eq!(before, None, "{operation} completed twice");
                 }
                 ClientOutput::Note(note) => self.notes.push(note),
-                ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => unreachable!("nobody watches"),
-                ClientOutput::Closed => unreachable!("nobody closes it"),
+                ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => {
+                    unreachable!("this test starts no watch")
+                }
+                ClientOutput::Closed => unreachable!("this test never closes the client"),
             }
         }
     }
@@ -187,8 +191,9 @@ impl World {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             } else if !self.one_in(10) {
                 self.last_connection_id += 1;
-                // Until the client has learned its cluster id, only endpoint 0 may be foreign, and only if several
-                // endpoints were given. A client with a single endpoint would accept any cluster.
+                // Once the client knows its cluster id, any endpoint may lead to another cluster. Before that, only
+                // endpoint 0 may do so, and only if the client was given several endpoints. A client with a single
+                // endpoint would accept any cluster.
                 let may_be_foreign = endpoint == 0 && self.given_endpoints > 1 || self.client.cluster().is_some();
                 let is_foreign = may_be_foreign && self.one_in(6);
                 self.foreign_connections += u64::from(is_foreign);
@@ -291,8 +296,8 @@ impl World {
         }
     }
 
-    /// Elects a random node. Requests that the old leader accepted might still be executed, whatever the old leader
-    /// answered.
+    /// Deposes the leader and elects a random node. A request that the old leader accepted might still be executed,
+    /// even if the old leader refuses it with `Deposed`.
     fn depose(&mut self) {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
@@ -435,6 +440,6 @@ fn outcomes_are_correct_under_random_faults() {
         "late answers",
         "foreign members met",
     ] {
-        assert!(counts.get(kind).is_some_and(|count| *count > 10), "too few of {kind}: {counts:?}");
+        assert!(counts.get(kind).is_some_and(|count| *count > 10), "too few cases of `{kind}`: {counts:?}");
     }
 }

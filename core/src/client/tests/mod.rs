@@ -1,4 +1,5 @@
-//! Script tests of the client: each checks one rule, and prints the inputs (`>`) and the outputs.
+//! Script tests of the client: each test checks one rule. Its *script* is a transcript of the client's inputs (marked
+//! `>`) and outputs, in which e0 is an endpoint, n0 a member, and o0 an operation.
 
 mod clusters;
 mod endpoints;
@@ -21,7 +22,7 @@ use alloc::{
 use expect_test::Expect;
 
 const TTL: Span = Span::secs(30);
-/// The cluster of all members, except in the tests about clusters.
+/// The cluster that every member reports as its own. Only the tests about clusters use other ones.
 const OWN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 };
 
 /// A client, the time, and the script so far.
@@ -38,7 +39,7 @@ fn options() -> ClientOptions {
     ClientOptions { in_flight_max: 2, operations_max: 8, payload_max: 100, ..ClientOptions::default() }
 }
 
-/// The addresses of the endpoints e0 and so on.
+/// The addresses a0, a1, ... of the endpoints e0, e1, ...
 fn addresses(count: usize) -> Vec<String> {
     (0..count).map(|position| format!("a{position}")).collect()
 }
@@ -77,7 +78,7 @@ impl Harness {
             }
         }
         let overdue = self.client.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(overdue, None, "a deadline in the past spins the driver, after: {}", self.script);
+        assert_eq!(overdue, None, "an overdue deadline makes the driver busy-loop. The script: {}", self.script);
         self
     }
 
@@ -150,7 +151,7 @@ impl Harness {
         self
     }
 
-    /// From now on members report these addresses.
+    /// Sets the addresses that members report on new connections from now on.
     fn report_members(&mut self, members: &[(u8, &str)]) -> &mut Self {
         self.reported_members = owned(members);
         self
@@ -263,7 +264,7 @@ impl Harness {
         self.refuse(endpoint, RequestKey::Tag(tag), refusal)
     }
 
-    /// Answers the last inquiry.
+    /// Answers the last inquiry, in which the client asked whether a request is still pending.
     fn progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
         let inquiries = self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_inquiry(request));
         let request = inquiries.map(|(_, inquiry)| inquiry.key()).next_back().expect("an inquiry was sent there");
@@ -277,7 +278,8 @@ impl Harness {
         self.step("wake", ClientInput::Wake)
     }
 
-    /// Advances time from deadline to deadline, as long as the client sends only inquiries. The script omits these.
+    /// Advances time from deadline to deadline, as long as the client sends only inquiries. The script omits the steps
+    /// that send only inquiries.
     fn wake(&mut self) -> &mut Self {
         loop {
             let before = self.script.len();
@@ -339,7 +341,7 @@ fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
     members.iter().map(|(node, address)| (*node, address.to_string())).collect()
 }
 
-/// The id of the session that the first request of the batch at `index` registers.
+/// The id of a session that was registered by the first request of the batch at `index`.
 fn id(index: u64) -> SessionId {
     SessionId { index: Index(index), position: 0 }
 }
@@ -374,7 +376,7 @@ fn script_line(output: &ClientOutput) -> String {
             Body::WatchCredit { credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
             Body::Inquire { request } => format!("{endpoint} <- inquire {request}"),
             Body::Unwatch => format!("{endpoint} <- unwatch ({tag})"),
-            Body::Admin(_) | Body::Login(_) => unreachable!("only operators ask for that"),
+            Body::Admin(_) | Body::Login(_) => unreachable!("this client sends no admin or login requests"),
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {

@@ -106,17 +106,18 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             other => panic!("{other:?}"),
         }
     }
-    // The writes are the 64 first attempts, plus one retry per token. The bucket starts with 16 tokens, and gains two
-    // per second.
+    // The writes are the 64 first attempts, plus the retries. Each retry takes a token from a bucket, which starts with
+    // 16 tokens and gains two per second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
     assert!(!harness.script.contains("GaveUpSession"));
 }
 
-/// An attempt of o1 has an unknown outcome, so o1 keeps its sequence number and blocks the session. For that reason o1
-/// is retried as soon as o2 succeeds.
+/// The write o0 is refused, and releases its sequence number. The write o1 is refused too, but an earlier attempt of o1
+/// has an unknown outcome. So o1 keeps its sequence number, and the session's `acked` mark cannot advance past it. For
+/// that reason o1 is retried as soon as o2 succeeds.
 #[test]
-fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
+fn a_refused_write_releases_its_sequence_number_unless_an_attempt_has_an_unknown_outcome() {
     let mut harness = Harness::new(1);
     harness.start_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
     harness.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).check(expect![[r#"
@@ -163,5 +164,6 @@ fn lease_refresh_has_priority_over_other_writes() {
     let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = harness.sent.last() else {
         panic!("no write")
     };
+    // Two writes are done, and 56 ordinary writes are in flight. The refresh gets one of the 8 reserved numbers.
     assert_eq!((*sequence, sent), (Sequence(2 + 56 + 1), &payload));
 }

@@ -1,4 +1,6 @@
-//! Tests of sessions: opening, the limit on writes in flight and the `acked` mark, expiry, keep-alive, closing.
+//! Tests of sessions: opening, the limit on writes in flight, the advance of `acked`, expiry, keep-alives, and closing.
+//!
+//! A test name that begins with `f19` or `f20` refers to the fault with that number in `docs/prototype-faults.md`.
 
 use super::*;
 use expect_test::expect;
@@ -68,9 +70,9 @@ fn sixty_four_in_flight_complete_in_any_order() {
 }
 
 #[test]
-fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
+fn a_registration_is_retried_under_a_new_tag_and_only_the_answer_to_the_retry_counts() {
     let mut harness = Harness::new(2);
-    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_registered());
+    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer_to_first_registration());
     harness.registered(1, 2).registered(1, 3);
     harness.check(expect![[r#"
         > submit o1 Write
@@ -95,7 +97,7 @@ fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
     "#]]);
 }
 
-fn late_registered() -> ClientResponse {
+fn late_answer_to_first_registration() -> ClientResponse {
     ClientResponse::Registered { tag: 2, session: id(1), ttl: TTL }
 }
 
@@ -138,7 +140,7 @@ fn a_write_that_waited_for_a_session_reports_why_registration_was_refused() {
 #[test]
 fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
     let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 3, ..options() });
-    // o0 and o2 are sent, o1 is refused and waits, o3 is queued.
+    // When the session expires, o0 and o2 have been sent, o1 was refused and waits for a retry, and o3 is queued.
     harness.start_session().write(1).write(2).write(3).refuse_write(0, 2, NO_LEADER);
     harness.refuse_write(0, 3, Refusal::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
     harness.check(expect![[r#"
@@ -188,8 +190,9 @@ fn an_idle_session_is_kept_alive() {
 fn no_keep_alive_is_sent_while_a_write_is_waiting() {
     let mut harness = Harness::new(1);
     harness.start_session().written(0, 1, 1);
-    // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. The same holds for a new
-    // session whose registration is answered late.
+    // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. Later, the client
+    // registers a new session for another write, and the answer comes late. That write is waiting too, so again no
+    // keep-alive is sent.
     harness.now = Time::ZERO + Span::millis(9_900);
     harness
         .down(0)

@@ -44,7 +44,7 @@ fn written_records_are_read_back() {
 }
 
 #[test]
-fn promises_are_durable_when_their_ticket_is() {
+fn a_ticket_is_covered_only_when_its_promise_is_durable() {
     let options = options(64, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(7));
@@ -53,7 +53,8 @@ fn promises_are_durable_when_their_ticket_is() {
     harness.journal.promise(view(9));
     let second_ticket = harness.journal.ticket();
     harness.flush();
-    assert!(harness.step() && !harness.journal.covers(first_ticket), "a promise needs both halves of the identity");
+    // A promise is durable only after two writes, one for each half of the identity file.
+    assert!(harness.step() && !harness.journal.covers(first_ticket), "only one half of the identity file is written");
     assert!(harness.step() && harness.journal.covers(first_ticket) && !harness.journal.covers(second_ticket));
     harness.settle();
     assert!(harness.journal.covers(second_ticket));

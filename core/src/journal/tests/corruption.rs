@@ -1,6 +1,6 @@
 //! Corruption after a crash. An incarnation recovers and acknowledges a record, which is then corrupted. The next
-//! recovery must report the record as unknown, and not mistake it for a torn write. If the record's slot is gone too,
-//! recovery must report a loss.
+//! recovery must report the record as *unknown* (identified, but unreadable), and not mistake it for a torn write. If
+//! the record's slot (the second copy of its header) is gone too, recovery must report a *loss*.
 
 use super::{
     super::{
@@ -15,7 +15,7 @@ use super::{
     *,
 };
 
-/// One incarnation on a disk behind a page cache. It runs until it finishes or crashes.
+/// One incarnation of a journal, whose disk has a page cache. The incarnation runs until it finishes or crashes.
 struct Run {
     journal: Journal,
     recovered: Recovered,
@@ -86,9 +86,9 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
 }
 
 /// Crashes at every point of `actions`, reopens, and cuts the power as soon as the new incarnation may send messages.
-/// Then each record in turn is corrupted, first with its slot intact, then with its slot blank. Returns two counts: the
-/// corruptions with an intact slot that changed the recovered state, and the corruptions with a blank slot that were
-/// reported as a loss.
+/// Then corrupts each record in turn, first with its slot intact, then with its slot blank. Returns two counts:
+/// - how often a corruption changed the recovered state while the slot was intact;
+/// - how often recovery reported a loss while the slot was blank.
 fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
     let written = batches_appended_by(actions);
     let (mut identified, mut lost) = (0, 0);

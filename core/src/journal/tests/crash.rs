@@ -1,6 +1,8 @@
 //! Crash tests: a crash at every point, twice in a row. A process crash keeps unsynced writes in the page cache; a
 //! power failure loses any part of them. The recovered log must always be a prefix of the records appended, and
-//! contain every acknowledged one. Recovery must report neither unknown records nor losses, as nothing is corrupt.
+//! contain every acknowledged one. Nothing is corrupt here, so recovery must not report any damaged or lost record.
+//!
+//! A *slot* is the second copy of a record's header, in the id table of a segment. A *block* is a part of a snapshot.
 
 use super::*;
 use crate::journal::{Recovered, Ticket};
@@ -11,7 +13,7 @@ pub(super) struct CachedDisk {
     pub(super) durable: Disk,
     /// Written and not synced, oldest first.
     dirty: Vec<Atom>,
-    /// Written, but the sync failed: readable, not on the disk, and not persisted by any later sync.
+    /// Writes whose sync failed. They can still be read, but they are not on the disk, and no later sync persists them.
     failed_sync_atoms: Vec<Atom>,
 }
 
@@ -117,7 +119,7 @@ impl CachedDisk {
     }
 
     /// Simulates an interrupted file creation. Depending on `progress`, the file is absent, has part of its header, or
-    /// is complete without the journal having been told.
+    /// is complete, although the journal has not yet learned of the completion.
     fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, progress: usize) {
         let (size, head) = match progress {
             0 => return,
@@ -129,8 +131,8 @@ impl CachedDisk {
         self.durable.perform(&DiskAction::Create { file, size, head });
     }
 
-    /// Simulates an interrupted reuse. Depending on `progress`, the file has its old name, or the new name and part of
-    /// the new header, or the new name and all of the new header.
+    /// Simulates a crash while the file of an old segment is reused for a new one. Depending on `progress`, the file
+    /// has its old name, or the new name and part of the new header, or the new name and all of the new header.
     fn reuse_partly(&mut self, file: FileId, old: FileId, head: &Bytes, progress: usize) {
         let head = match progress {
             0 => return,
@@ -205,11 +207,12 @@ pub(super) enum Action {
 }
 
 /// The time between loop iterations, chosen so that every second group commit also writes the pending slots.
+/// The journal calls that write of slots a *seal*.
 pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
     Span(options.seal_delay_under_load().0.div_ceil(2))
 }
 
-/// Writes the next of the snapshot's three blocks, or seals the snapshot after the last one.
+/// Writes the next of the snapshot's three blocks, or completes (seals) the snapshot after the last block.
 pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     match journal.draft().expect("a snapshot is being written").length {
         length @ (0 | 64) => journal.write_block(&[length as u8; 64], out),
@@ -233,6 +236,7 @@ struct History {
     incarnation: u64,
     /// The index of the last snapshot that was started.
     started_snapshot: Index,
+    /// The index of the last snapshot that the journal has reported as complete.
     sealed_snapshot: Index,
 }
 
@@ -317,12 +321,13 @@ struct Explorer {
 }
 
 impl Explorer {
-    /// Like [`Explorer::explore_all`], but returns only the number of times that a journal was opened.
+    /// Explores all crashes, and returns the number of times that a journal was opened.
     fn explore(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> usize {
-        Self::explore_all(options, incarnations).open_count
+        Self::explore_with_counters(options, incarnations).open_count
     }
 
-    fn explore_all(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> Explorer {
+    /// Explores all crashes, and returns the explorer with its counters.
+    fn explore_with_counters(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> Explorer {
         let mut explorer = Explorer { options: options.clone(), incarnations, open_count: 0, reuse_count: 0 };
         explorer.run_incarnation(0, CachedDisk::formatted(), History::new());
         explorer
@@ -407,7 +412,7 @@ fn acknowledged_count(records: &[Record]) -> usize {
     records.iter().rposition(|record| !matches!(record, Record::CommitIndex { .. })).map_or(0, |last| last + 1)
 }
 
-/// A short workload in two views. `first` is the round of the first view.
+/// A short workload in two views. `first` is the round number (the term, in Raft) of the first view.
 pub(super) fn basic_workload(first: u64) -> Vec<Action> {
     vec![
         Action::Append(vec![accepted(first, 1), accepted(first, 2)]),
@@ -442,8 +447,8 @@ fn recovery_survives_repeated_crashes() {
     assert!(open_count > 5000, "{open_count}");
 }
 
-/// A workload for segments of four records: every second group commit needs a new segment. `first` is the round of the
-/// first view.
+/// A workload for segments of four records: every second group commit needs a new segment. `first` is the round number
+/// of the first view.
 pub(super) fn rollover_workload(first: u64) -> Vec<Action> {
     vec![
         Action::Append(vec![accepted(first, 1), accepted(first, 2), accepted(first, 3)]),
@@ -479,7 +484,8 @@ fn sealing_eagerly_survives_the_same_crashes() {
     assert!(open_count > 5000, "{open_count}");
 }
 
-/// Two snapshots over segments of four records. Records are written while a snapshot is being written.
+/// Takes two snapshots in a log whose segments hold four records. Records are written while a snapshot is being
+/// written.
 #[test]
 fn snapshot_and_log_survive_a_crash_at_every_operation() {
     let mut workload = rollover_workload(1);
@@ -524,7 +530,7 @@ pub(super) fn segment_reuse_workload() -> Vec<Action> {
 fn a_reused_segment_yields_no_old_records() {
     let workload = segment_reuse_workload();
     let fine = Granularity { atoms_per_record: 2, independent_atoms: 5 };
-    let explored = Explorer::explore_all(&options(4, 4 << 10), vec![(workload.clone(), fine)]);
+    let explored = Explorer::explore_with_counters(&options(4, 4 << 10), vec![(workload.clone(), fine)]);
     assert!(
         explored.open_count > 2000 && explored.reuse_count == 4,
         "{} {}",
@@ -535,6 +541,6 @@ fn a_reused_segment_yields_no_old_records() {
     let second_workload = vec![append(24..30), Action::Snapshot(Index(20)), append(30..36)];
     let incarnations =
         vec![(workload, coarse), (second_workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })];
-    let explored = Explorer::explore_all(&options(4, 4 << 10), incarnations);
+    let explored = Explorer::explore_with_counters(&options(4, 4 << 10), incarnations);
     assert!(explored.open_count > 5000, "{}", explored.open_count);
 }

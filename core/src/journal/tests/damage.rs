@@ -1,6 +1,6 @@
 //! Damage to a log while its node is down, from single bits to whole files. The journal must still open, and must
-//! return only records that were written. For every lost record, recovery must report an unknown record or a loss. A
-//! second opening must recover the same state.
+//! return only records that were written. Recovery must report every lost record: as `unknown` if it can still identify
+//! the record, and otherwise by the flag `loss`. Opening the journal a second time must recover the same state.
 
 use super::*;
 
@@ -49,7 +49,7 @@ impl Disk {
 }
 
 /// A harness whose directory has all kinds of content: several segments and incarnations, acceptances, committed
-/// batches and commit index records. All of it is sealed.
+/// batches and commit index records. Every record is sealed: the second copy of its header (its id slot) is durable.
 fn populated_harness(options: &JournalOptions) -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), options);
     harness.journal.promise(view(5));
@@ -178,7 +178,8 @@ fn damaged_ranges_of_any_size_are_detected() {
                     damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
                 }
                 if length <= 4096 {
-                    // Zero at most one block: a record that is zeroed together with its slot looks unwritten.
+                    // Fill at most one block with zeros. A larger range could erase both a record and its id slot, and
+                    // the record would then look as if it had never been written.
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {

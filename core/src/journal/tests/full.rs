@@ -1,4 +1,5 @@
-//! Tests with a full disk: the journal abandons files that are not needed for recovery yet, and creates them later.
+//! Tests with a full disk. If there is no space for a file that recovery does not need yet, such as the next segment or
+//! a new snapshot, the journal abandons that file, and creates it again later.
 
 use super::*;
 use crate::{
@@ -42,7 +43,8 @@ fn pending_file(harness: &Harness) -> Option<FileId> {
     })
 }
 
-/// A journal whose first segment is half full, so that the creation of the second segment is pending.
+/// A journal whose first segment is half full. At that point the journal creates the second segment in advance, and
+/// this disk operation is still pending.
 fn with_half_full_segment() -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
     harness.append(accepted(1, 1));
@@ -80,7 +82,7 @@ fn records_wait_for_a_segment_until_disk_has_space() {
         harness.wake();
         assert!(harness.now >= before + DISK_FULL_RETRY_INTERVAL);
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
-        assert_eq!(harness.journal.waiting_since(), Some(full_since), "another attempt is not progress");
+        assert_eq!(harness.journal.waiting_since(), Some(full_since), "a retry does not count as progress");
         harness.fail(DiskError::Full).unwrap();
         assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
     }
@@ -218,7 +220,7 @@ fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_i
 
 #[test]
 fn every_other_disk_error_stops_the_member() {
-    // Any error other than a full disk stops the node, and so does a full disk during a group commit.
+    // Any error other than a full disk stops the member. A full disk also stops it if the failed write is of records.
     let fault = |error| Err(Fault::Disk { file: FileId::Segment(2), error });
     assert_eq!(with_half_full_segment().fail(DiskError::Io), fault(DiskError::Io));
     assert_eq!(with_half_full_segment().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));

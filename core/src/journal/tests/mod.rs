@@ -204,8 +204,8 @@ impl Harness {
         self.journal.append(record);
     }
 
-    /// Appends these records, each in its own round (group commit). The rounds are far enough apart that each also
-    /// writes the slots of the previous round's record.
+    /// Appends these records, each in its own round (group commit). The rounds are so far apart that each round also
+    /// writes the id slot (the second copy of the header) of the previous round's record.
     fn append_in_rounds(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
             self.now = self.now + self.journal.options.seal_delay_under_load();

@@ -1,5 +1,5 @@
-//! Tests of opening a directory: which node may open a directory, which damage the identity survives, and the error
-//! messages.
+//! Tests of opening a directory: which node may open a directory, which damage the identity file survives, and what
+//! the error messages say.
 
 use super::{
     super::{
@@ -14,6 +14,7 @@ use crate::{
 use alloc::string::{String, ToString};
 use expect_test::{Expect, expect};
 
+/// The number of slots in the identity file. Each slot holds one copy of the identity.
 const SLOTS: usize = 6;
 
 /// Updates the identity to promise view 5. Returns the disk before the update, the update's writes, and the options.
@@ -122,7 +123,7 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
     }
 }
 
-/// The promise is repeated in every record, slot and segment header.
+/// The log repeats the promise in every segment header, in every record, and in the segment's slot for that record.
 #[test]
 fn promise_is_recovered_from_log_if_identity_is_outdated() {
     let options = options(32, 4096);
@@ -188,7 +189,8 @@ fn identity_with_impossible_values_is_unreadable() {
     assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { block: 0, ..SEAL })));
 }
 
-/// An unfinished directory is formatted again, so a damaged identity must never count as unfinished.
+/// A directory is *unfinished* if its formatting was interrupted. Such a directory is formatted again, so a damaged
+/// identity must never count as unfinished.
 #[test]
 fn only_a_blank_or_truncated_identity_is_unfinished() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
@@ -276,7 +278,7 @@ fn check_open_error(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
     expected.assert_eq(&wrapped(&open(&mut harness.disk, &options).map(|_| ()).unwrap_err()));
 }
 
-/// Breaks the text into short lines.
+/// The text of `error`, broken into short lines.
 fn wrapped(error: &JournalError) -> String {
     let mut text = String::new();
     let mut width = 0;
@@ -307,15 +309,15 @@ fn open_errors_state_cause_and_remedy() {
         |disk| disk.files.clear(),
         expect![[r#"
             the data directory is empty. If this member has served before, its disk is
-            missing or not mounted: its cluster refuses it with an empty directory. Only a
-            member of a new cluster is formatted, with --init"#]],
+            missing or not mounted. A cluster refuses a member that returns with an empty
+            directory. Only a member of a new cluster starts with --init"#]],
     );
     check_open_error(
         |disk| drop(disk.files.remove(&FileId::Identity)),
         expect![[r#"
-            the data directory holds a log but no identity file, so the votes of this
-            member are lost and it cannot rejoin. If the file was moved, put it back. Else
-            the others go on without this member"#]],
+            the data directory holds a log but no identity file, so this member has lost
+            its votes and cannot rejoin. If the file was moved, put it back. Otherwise the
+            other members go on without this member"#]],
     );
     check_open_error(
         |disk| {
@@ -330,19 +332,19 @@ fn open_errors_state_cause_and_remedy() {
         |disk| disk.unreadable_ranges.push((FileId::Identity, 0, super::super::identity::FILE_BYTES)),
         expect![[r#"
             the identity file cannot be read: input/output error. Check the disk; the
-            member starts again once the file is readable"#]],
+            member can start again once the file is readable"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
             identity has format 9, and this version of Ios reads format 8 only. Start the
-            version of Ios that wrote it"#]],
+            version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
             log/00000001.seg has format 9, and this version of Ios reads format 8 only.
-            Start the version of Ios that wrote it"#]],
+            Start the version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| {
@@ -364,14 +366,14 @@ fn another_node_or_configuration_is_refused() {
         wrapped(&opened.map(|_| ()).unwrap_err())
     };
     expect![[r#"
-        the data directory belongs to n1, not to n2. Start it with --id 1, or give n2
-        its own directory with --data"#]]
+        the data directory belongs to n1, not to n2. Start the member with --id 1, or
+        give n2 its own directory with --data"#]]
     .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
         the data directory was formatted with other members or other settings in
         [cluster] (hash af6e7405ba970638, now 0000000000000001). Give the configuration
-        that it was formatted with, or copy the file `genesis` into it from the data
-        directory of another member. Only if this member has never been in a running
-        cluster, remove the directory and format it again"#]]
+        that the directory was formatted with, or copy the file `genesis` from another
+        member's data directory into this directory. Remove the directory and format it
+        again only if this member has never been in a running cluster"#]]
     .assert_eq(&refusal(NODE, 1));
 }

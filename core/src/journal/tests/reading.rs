@@ -19,11 +19,11 @@ fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
     harness.settle();
     harness.journal.seal_snapshot();
     harness.settle();
-    let recover = |disk: &mut Disk, is_restored: bool| {
+    let recover = |disk: &mut Disk, can_restore: bool| {
         let mut stream = Vec::new();
         let mut restore = |block: &[u8]| {
             stream.extend_from_slice(block);
-            is_restored
+            can_restore
         };
         let opened = Journal::open_with(NODE, configuration().genesis_hash(), options.clone(), disk, &mut restore);
         let (_, recovered) = opened.unwrap();
@@ -44,7 +44,7 @@ fn only_unreadable_sectors_and_missing_bytes_fail_a_read() {
     let (file, mut disk, mut bytes) = (FileId::Segment(1), Disk::default(), Vec::new());
     disk.files.insert(file, Rc::new(vec![7; 20_000]));
     disk.unreadable_ranges.push((file, 1100, 1101));
-    // The file is shorter than its listed length.
+    // The file has 20,000 bytes, but the image is told that it has 30,000.
     let mut image = Image::new(&mut disk, file, 30_000);
     for (from, to, is_readable) in [
         (0, 1024, true),

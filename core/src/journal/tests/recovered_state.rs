@@ -1,5 +1,6 @@
-//! Tests of the recovered state of each index after damage: unknown records, losses, commit indexes, and the repair of
-//! an incomplete log.
+//! Tests of the state that recovery finds for each index after damage. They cover commit indexes, corrupt records, and
+//! the repair of an incomplete log. A corrupt record is *unknown* if it can still be identified, and a *loss* if not.
+//! A `Record::Whole` marks the end of a repair.
 
 use super::{
     super::{
@@ -44,6 +45,8 @@ fn batch_tag(batch: &Batch) -> u64 {
     batch.stamp().map_or(0, |stamp| stamp.time.0)
 }
 
+/// A summary line, and one line per index. `1: 2001 in 2.n2` means that index 1 holds the batch with tag 2001, accepted
+/// in view 2.n2.
 fn describe(recovered: &Recovered) -> String {
     let mut text = format!("commit index {}{}", recovered.commit_index, if recovered.loss { ", loss" } else { "" });
     if let Some(index) = recovered.divergence {
@@ -158,9 +161,10 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
             commit index 0
             1: 1001 in 1.n1 committed"#]],
     );
-    let other_between = [intact(accepted(1, 1)), intact(accepted(2, 1)), unknown_of(3, 1, batch(1001, 8), false)];
+    let another_batch_in_between =
+        [intact(accepted(1, 1)), intact(accepted(2, 1)), unknown_of(3, 1, batch(1001, 8), false)];
     check(
-        other_between,
+        another_batch_in_between,
         expect![[r#"
             commit index 0
             1: 1001 in 3.n0"#]],
@@ -209,7 +213,8 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
     );
 }
 
-/// Damages the header and the slot of one record of a sealed log, so that the record cannot be identified.
+/// Damages both the header of a record and the copy of that header in its id slot, so that the record cannot be
+/// identified. The slot must already be on the disk.
 fn destroy_record(disk: &mut Disk, segment: u64, segment_records: u32, ordinal: u32) {
     let file = FileId::Segment(segment);
     let record_bytes = footprint(batch(1001, 8).bytes().len() as u64);
@@ -332,7 +337,7 @@ fn the_end_of_a_repair_does_not_cover_losses_among_records_of_the_same_incarnati
 }
 
 #[test]
-fn the_end_of_a_repair_covers_no_more_after_restarts_have_copied_it() {
+fn copying_the_end_of_a_repair_at_a_restart_does_not_make_it_cover_more_losses() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), Record::Whole]);
@@ -359,7 +364,7 @@ fn a_gap_that_begins_with_an_empty_segment_is_a_loss() {
 }
 
 #[test]
-fn a_loss_among_the_newest_rounds_is_remembered() {
+fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
@@ -392,7 +397,8 @@ fn a_missing_segment_is_a_loss_at_every_opening() {
     }
 }
 
-/// The record is overwritten with zeros right after the acknowledgement, and then the power fails.
+/// An eager seal writes a record's id slot before the record is acknowledged. Here the record is overwritten with zeros
+/// right after the acknowledgement, and then the power fails.
 #[test]
 fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4096) };
@@ -410,8 +416,8 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     assert_eq!(describe(&harness.reopen(&eager).recovered), "commit index 0\n1: unknown in 1.n1");
 }
 
-/// With lazy sealing, recovery can identify a corrupt record only if the journal was idle long enough to seal it.
-/// Otherwise a single damaged record counts as torn.
+/// With lazy sealing, recovery can identify a corrupt record only if the journal was idle long enough to write the
+/// record's id slot. Otherwise a single damaged record counts as a torn write.
 #[test]
 fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);

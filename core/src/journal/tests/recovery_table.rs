@@ -1,4 +1,7 @@
 //! Tests of recovery's decision table. Each combination of its inputs is produced by damaging a real log.
+//!
+//! A *round* is one group commit. A record's *slot* is a second copy of the record's header, elsewhere in the segment.
+//! `accepted(v, i)` is the record of an acceptance in view `v` at index `i`.
 
 use super::{
     super::segment::{data_offset, slot_offset},
@@ -29,8 +32,9 @@ fn record_bytes() -> u64 {
     footprint(batch(1001, 8).bytes().len() as u64)
 }
 
-/// Writes three rounds of one record each, and damages the second. With `has_later_round`, the third round remains,
-/// which proves that the second was durable. Otherwise the third round is removed.
+/// Writes three rounds of one record each. Then damages the second record as `body` says, and its slot as `slot` says,
+/// and recovers the journal. With `has_later_round`, the third round remains, which proves that the second round was
+/// durable. Otherwise the third round is removed.
 fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) -> Recovered {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
@@ -64,6 +68,8 @@ fn describe(recovered: &Recovered, index: u64) -> &'static str {
     }
 }
 
+/// The columns `second` and `third` show what recovery finds of these records: `unknown` means that the record is
+/// identified but its payload is lost. The column `loss` shows whether a record is lost that cannot be identified.
 #[test]
 fn recovery_table_covers_all_combinations() {
     let mut table = String::from("body    slot       later  second   third  loss\n");
@@ -123,8 +129,9 @@ fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     assert!(!recovered.loss);
 }
 
-/// An acceptance of view 2 survives behind a torn record, and is dropped. Later, the batch of view 1 is committed. If
-/// the dropped acceptance reappeared unnoticed, the commit index record would commit the wrong batch.
+/// A torn record is followed by an intact acceptance of view 2 at index 1, so recovery drops both records. Later, the
+/// batch of view 1 is committed at that index. If the dropped acceptance reappeared unnoticed after the loss of a
+/// segment, the commit index record would commit the wrong batch.
 #[test]
 fn a_record_behind_a_torn_one_is_never_committed() {
     let options = options(RECORDS, 4096);

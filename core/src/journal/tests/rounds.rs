@@ -1,9 +1,13 @@
-//! Tests of when the journal writes: rounds (group commits), seals, idle times, and segments created in advance.
+//! Tests of when the journal writes records and slots, and when it creates or reuses segments.
+//!
+//! A *round* is one group commit. A record's *slot* is a second copy of its header, in the id table of the segment.
+//! Slots are written later than their records, several at a time. That write is called a *seal*.
 
 use super::*;
 use crate::journal::{DurabilityTracker, Fact, extents, facts, id_table_end};
 
-/// For each pending operation, its file and the number of pieces that it writes. The creation of a file counts as 0.
+/// For each pending disk operation, its file and the number of pieces (byte ranges) that it writes. The number is 0 for
+/// an operation that creates a file.
 fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
     let summarize = |output: &Output| match output {
         Output::Disk { action: DiskAction::Write { file, writes }, .. } => (*file, writes.len()),

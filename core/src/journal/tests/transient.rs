@@ -1,7 +1,8 @@
 //! Randomized tests of damage that comes and goes, as with a loose cable or a file that an operator puts back.
 //!
-//! The meaning of a commit index record depends on the records before it. So it must commit the same batches at every
-//! later opening, whichever records were readable for its writer, and whichever are readable now.
+//! The meaning of a commit index record depends on the records before it. Yet the commit index record must commit the
+//! same batches each time the journal is opened. This must hold no matter which of the earlier records were readable
+//! when it was written, and which are readable now.
 
 use super::{
     super::{
@@ -16,17 +17,19 @@ use rand_chacha::ChaCha8Rng;
 
 const SEGMENT_RECORDS: u32 = 12;
 
-/// Damage that recovery promises to detect.
+/// Damage that recovery is guaranteed to detect. A record is *sealed* once its slot is durable. The slot is a second
+/// copy of the record's header, in the segment's id table.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
+    /// A whole segment file is missing.
     Segment(u64),
-    /// The header of a sealed record.
+    /// The header of a sealed record is corrupt, but its slot is intact.
     Body(Header),
-    /// The header and the slot of a sealed record.
+    /// Both the header and the slot of a sealed record are corrupt.
     Record(Header),
 }
 
-/// A member's history of openings. Between two openings, the member uses its journal as the replica does.
+/// The life of a member that repeatedly opens its journal, uses the journal as a replica would, and crashes.
 struct History {
     random: ChaCha8Rng,
     /// The undamaged disk.
@@ -40,7 +43,8 @@ struct History {
 }
 
 impl History {
-    /// Opens the damaged disk. Old segments are never written again, so the journal can write to the undamaged disk.
+    /// Opens the journal from a damaged copy of the disk. Later writes go to the undamaged disk. That is safe because
+    /// the journal never writes to old segments again.
     fn open(&self) -> Harness {
         let mut damaged = self.disk.clone();
         for damage in &self.damage {
@@ -61,7 +65,7 @@ impl History {
         Harness { disk: self.disk.clone(), ..Harness::open(damaged, &options(SEGMENT_RECORDS, 4096)) }
     }
 
-    /// Heals some of the damage, and adds some to the newest segments.
+    /// Heals some of the damage, and adds new damage to the newest segments.
     fn move_damage(&mut self, newest: u64) {
         self.damage.retain(|_| self.random.random_bool(0.4));
         for _ in 0..self.random.random_range(0..3) {
@@ -155,7 +159,8 @@ impl History {
         self.move_damage(harness.journal.identity.stored.newest_segment);
     }
 
-    /// Whether only chosen batches are committed, and none of them is missing unless a loss is reported.
+    /// Checks two conditions. Every batch that recovery reports as committed must be the chosen batch of its index. And
+    /// no committed batch may be missing, unless recovery reports a loss.
     fn is_correct(&self, recovered: &Recovered) -> bool {
         let mut committed_count = 0;
         for entry in &recovered.entries {

@@ -21,8 +21,8 @@ struct Interval<W> {
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
-    /// The first value is the number of the last search that matched in this subtree. The second is like `last_ending`,
-    /// but considers only the intervals that this search has not reported yet.
+    /// The number of the last search that found an interval in this subtree, and the position of the interval that ends
+    /// last among those in the subtree that the search has not found yet.
     last_ending_unfound: (u64, Option<usize>),
 }
 
@@ -46,7 +46,9 @@ impl<W: Copy> Interval<W> {
 /// - No interval is in both `recent` and `sorted`.
 #[derive(Clone, Debug)]
 pub(super) struct KeyIndex<W> {
+    /// The interval tree.
     sorted: Vec<Interval<W>>,
+    /// The intervals added since the last rebuild, in no order.
     recent: Vec<Interval<W>>,
     /// Number of intervals in `sorted` without watchers.
     empty_intervals: usize,
@@ -71,8 +73,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
         } else {
             let (watchers, last_ending_unfound) = ([watcher].into(), (0, None));
             self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
-            // While `recent` is no longer than the square root of the index size, searching it is cheap. Rebuilding
-            // only beyond that length keeps rebuilds rare.
+            // Rebuild once the length of `recent` exceeds the square root of the index size. That threshold keeps both
+            // the linear search of `recent` cheap and rebuilds rare.
             if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
                 self.rebuild();
             }
@@ -166,7 +168,7 @@ impl<W: Ord + Copy> Search<'_, W> {
         self.index.recent.iter_mut().for_each(|interval| _ = interval.visit_if_new_match(search_number, key, visit));
     }
 
-    /// Returns whether any interval matched.
+    /// Looks `key` up in the subtree `sorted[begin..end]`. Returns whether a new interval was found.
     fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) -> bool {
         if !self.index.last_ending_unfound(begin, end).is_some_and(|last| self.index.sorted[last].ends_after(key)) {
             return false;

@@ -1,13 +1,14 @@
 //! The watches of this node's clients: which events they get, and when.
 //!
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
-//! a snapshot restore. Each watch is in one of two states:
+//! a snapshot restore. The position, `next`, is the first revision whose events have not all been sent. Each watch is
+//! in one of two states:
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
-//!   among the watches, while the client has credit left and its send buffer is not full. A watch that has only just
-//!   fallen behind is served before the watches that are *catching up*: those that started at a past revision or need
-//!   more than one read. Within both groups, [tenants](crate::fair) take turns.
+//!   among the watches, while the watch has flow-control credit left and the client's send buffer is not full. A
+//!   watch that has only just fallen behind is served before the watches that are *catching up*: those that started at
+//!   a past revision or need more than one read. Within each group, [tenants](crate::fair) take turns.
 //!
 //! When many watches are far behind, they are *parked* in a [shared scan](scan) until the scan finds a change for them.
 //!
@@ -15,11 +16,14 @@
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
 //!   previous one ended. `next` never passes a revision that is only partly sent.
 //! - *No gaps*: a watch is synced only if the last read reached the end of the history. Each later change is looked up
-//!   in the index before the next read. If some of those changes are already freed, all watches fall behind.
-//! - *Accurate progress*: `next` is sent together with, or after, all events before it.
+//!   in the index before the next read. If some of those changes were already freed from memory after a compaction, all
+//!   watches fall behind.
+//! - *Accurate progress*: a client is told a value of `next` only together with, or after, all events of earlier
+//!   revisions.
 //! - *No silent stall*: a watch is refused if it starts at a compacted revision, if its next events are freed, or if
-//!   its member has not followed the log for an election timeout. In the last case, the client continues the watch at
-//!   another member. A *stale* watch tolerates old data, so it is kept even if its member does not follow the log.
+//!   its member has not *followed the log* for an election timeout, because the member has no leader or cannot fetch
+//!   missing batches. In the last case, the client continues the watch at another member. A *stale* watch tolerates old
+//!   data, so it is kept even if its member does not follow the log.
 
 mod index;
 mod scan;
@@ -54,7 +58,7 @@ const LONG_SCAN_COST_BYTES: usize = Limits::DEFAULT.watch_bytes_per_step / 8;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
 
-/// A connection and the tag of a watch on it.
+/// Identifies a watch: its connection, and the tag of the client's request that created the watch.
 type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
@@ -72,6 +76,7 @@ pub(super) struct Watches {
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
     slow: BTreeMap<ConnectionId, Vec<u64>>,
     scan: SharedScan,
+    /// The last revision whose changes were looked up in `index`.
     seen: Revision,
     bytes: Shares,
     counts: Shares,
@@ -86,7 +91,7 @@ pub(super) struct Watches {
     next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
-    /// The auth revision at which the rights of all watches were last checked.
+    /// The revision of users and roles at which the rights of all watches were last checked.
     auth_revision: u64,
 }
 
@@ -142,6 +147,7 @@ struct Step<'l> {
     /// Bytes sent, plus all other work converted to bytes.
     bytes: usize,
     cached: Option<CachedResponse>,
+    /// Whether a read in this step has scanned many changes without finding an event.
     has_scanned_in_vain: bool,
 }
 
@@ -169,8 +175,8 @@ impl Watch {
 }
 
 impl Watches {
-    /// Watches beyond `bytes_max` bytes of memory are refused, except those that fit into [the reserve above that
-    /// limit](crate::fair).
+    /// `bytes_max` limits the memory of all watches together. Beyond that limit a new watch is refused, unless it fits
+    /// into [the reserve for light users](crate::fair).
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }
@@ -195,7 +201,7 @@ impl Watches {
         })
     }
 
-    /// Whether events can be sent now.
+    /// Whether [`Watches::serve`] has work to do now.
     pub fn wants_turn(&self) -> bool {
         !self.queue.is_empty() || !self.backlog.is_empty() || !self.scan.is_empty()
     }
@@ -270,8 +276,8 @@ impl Watches {
             reported: from,
         };
         // `has_room` asks whether one more byte fits, so count all but one byte of the new watch as already used.
-        let other_bytes = watch.memory_bytes() - 1;
-        if !has_room(self.bytes.of(tenant) + other_bytes, self.bytes.total() + other_bytes, self.bytes_max) {
+        let all_but_one_byte = watch.memory_bytes() - 1;
+        if !has_room(self.bytes.of(tenant) + all_but_one_byte, self.bytes.total() + all_but_one_byte, self.bytes_max) {
             return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {
@@ -341,7 +347,8 @@ impl Watches {
             match watch.offset {
                 0 if watch.is_catching_up => self.backlog.push_back(watch.tenant, SERVE_COST_BYTES, id),
                 0 => self.queue.push_back(watch.tenant, SERVE_COST_BYTES, id),
-                // A client buffers the fragments of a revision, so a watch finishes its revision before others begin.
+                // The watch is in the middle of a revision, whose fragments the client has to buffer. So this watch
+                // goes first, to finish its revision before other watches begin theirs.
                 _ => self.queue.push_front(watch.tenant, SERVE_COST_BYTES, id),
             }
         }
@@ -430,7 +437,7 @@ impl Watches {
         {
             self.serve_one(service, id, &mut step, out);
         }
-        // Serve at least one catching-up watch per step, so that synced watches cannot starve the backlog.
+        // Serve at least one catching-up watch per step, so that the watches in `queue` cannot starve `backlog`.
         while let Some(id) = self.backlog.pop_front() {
             self.serve_one(service, id, &mut step, out);
             if !step.has_room() {
@@ -490,7 +497,7 @@ impl Watches {
 
     /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
     /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress notifications.
-    /// Without them, a client that reconnects might have to resume from a compacted revision.
+    /// Without such notifications, a client that reconnects might have to resume from a compacted revision.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -530,8 +537,8 @@ impl Watches {
 }
 
 impl Watch {
-    /// Sends the next events, if there are any or a response is due. Returns their length in bytes, or a refusal if the
-    /// events of one revision exceed [`EVENT_BYTES_MAX`].
+    /// Sends a response if there are new events or a response is due. Returns the length of the events in bytes, or a
+    /// refusal if the events of one revision exceed [`EVENT_BYTES_MAX`].
     fn send<S: Service>(
         &mut self,
         service: &S,

@@ -1,4 +1,4 @@
-//! One scan of the history for all watches that are far behind.
+//! One scan of the store's history of changes, shared by all watches that are far behind.
 //!
 //! After a failover, thousands of watches resume at old revisions, and most of them have missed nothing. If each watch
 //! scanned the history by itself, the work would be the number of watches times the number of changes. Instead such
@@ -20,7 +20,7 @@ const FIRST_ID: WatchId = (ConnectionId(0), 0);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedScan {
-    /// The parked watches, each with its next revision.
+    /// The parked watches, each with the next revision that it needs.
     parked: BTreeSet<(Revision, WatchId)>,
     /// The revision at which the scan resumes. The scan reaches the end of the history before it starts again, so
     /// watches that arrive with older revisions do not delay the others.
@@ -52,8 +52,8 @@ impl Watches {
         let Some(&(from, _)) = parked.range((*position, FIRST_ID)..).next().or(parked.first()) else { return };
         // For each watch, the first change in this chunk that affects it.
         let mut first_changes = BTreeMap::new();
-        let is_freed = from < service.oldest_in_memory();
-        let end = if is_freed {
+        let is_no_longer_in_memory = from < service.oldest_in_memory();
+        let end = if is_no_longer_in_memory {
             service.oldest_in_memory()
         } else {
             let mut search = self.index.search();
@@ -65,9 +65,9 @@ impl Watches {
         let scanned_watches: Vec<_> = parked.extract_if((from, FIRST_ID)..(end, FIRST_ID), |_| true).collect();
         for (next, id) in scanned_watches {
             let watch = self.watches.get_mut(&id).expect("only existing watches are parked");
-            // If the changes that a watch needs are no longer in memory, the watch does not advance. It is refused when
-            // it is next served.
-            let first_change = if is_freed { Some(next) } else { first_changes.get(&id).copied() };
+            // If the changes that a watch needs are no longer in memory, the watch does not advance. The watch then
+            // gets a refusal the next time that it tries to read events.
+            let first_change = if is_no_longer_in_memory { Some(next) } else { first_changes.get(&id).copied() };
             watch.next = first_change.map_or(end, |revision| revision.max(next));
             if first_change.is_none() && end <= service.revision() {
                 self.scan.insert(end, id);

@@ -1,5 +1,5 @@
-//! A randomized test of watches, with many kinds of clients, on a service that changes, is compacted and is replaced by
-//! snapshots.
+//! Tests of watches. The first test is randomized: many kinds of clients watch a service while keys are written, the
+//! history is compacted, and snapshots replace the state.
 
 use super::*;
 use crate::service::{Access, ApplyContext, Captured, KeyRange, RequestError};
@@ -18,6 +18,7 @@ type Change = (Revision, Vec<u8>, Vec<u8>);
 struct HistoryService {
     history: Vec<Change>,
     revision: Revision,
+    /// The history before this revision counts as compacted.
     oldest: Revision,
     /// The number of reads of the history.
     reads: Cell<u64>,
@@ -25,7 +26,7 @@ struct HistoryService {
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
 /// The most revisions that one read of the history visits.
-const SCANNED_REVISIONS: u64 = 4;
+const REVISIONS_PER_SCAN: u64 = 4;
 
 impl HistoryService {
     fn write(&mut self, pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
@@ -54,7 +55,7 @@ impl Service for HistoryService {
 
     fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
         assert!(from >= self.oldest);
-        let end = Revision(from.0 + SCANNED_REVISIONS).min(self.revision.next()).max(from);
+        let end = Revision(from.0 + REVISIONS_PER_SCAN).min(self.revision.next()).max(from);
         let changes = self.changes_from(from).iter().take_while(|(revision, ..)| *revision < end);
         changes.for_each(|(revision, key, _)| visit(*revision, key));
         end
@@ -63,7 +64,7 @@ impl Service for HistoryService {
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         assert!(from.revision >= self.oldest);
         for changes in self.changes_from(from.revision).chunk_by(|one, other| one.0 == other.0) {
-            if events.len() >= room || changes[0].0.0 >= from.revision.0 + SCANNED_REVISIONS {
+            if events.len() >= room || changes[0].0.0 >= from.revision.0 + REVISIONS_PER_SCAN {
                 return changes[0].0.into();
             }
             for change in changes.iter().filter(|change| (watch[0]..watch[1]).contains(&change.1[0])) {
@@ -100,6 +101,7 @@ struct Client {
     keys: (Vec<u8>, Vec<u8>),
     /// The client has received all its events before this revision.
     next: Revision,
+    /// Whether flow control has paused the client's connection.
     is_slow: bool,
 }
 
@@ -109,8 +111,8 @@ struct World {
     watches: Watches,
     clients: BTreeMap<WatchId, Client>,
     now: Time,
-    /// How often each of these occurred: 0, a response with events; 1, a progress notification; 2, a refusal after
-    /// compaction; 3, an installed snapshot.
+    /// The numbers of responses with events, of progress notifications, of refusals after compaction, and of installed
+    /// snapshots, in that order.
     counts: [usize; 4],
 }
 
@@ -264,20 +266,20 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
         (0..3).for_each(|connection| world.watches.forget(ConnectionId(connection)));
         assert_eq!((world.watches.bytes.total(), world.watches.queue.len()), (0, 0));
     }
-    assert!(counts.iter().all(|count| *count > 100), "events, progress, compacted and replaced: {counts:?}");
+    assert!(counts.iter().all(|count| *count > 100), "events, progress, refusals and snapshots: {counts:?}");
 }
 
 #[test]
-fn watches_that_resume_together_share_one_scan_and_delay_no_synced_watch() {
+fn watches_that_resume_together_share_one_scan_and_do_not_delay_a_caught_up_watch() {
     let mut world = World::new(1);
-    (0..100 * SCANNED_REVISIONS).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
+    (0..100 * REVISIONS_PER_SCAN).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
     world.service.write([(vec![b'q'], Vec::new())]);
     let add = |world: &mut World, tag, key, from| {
         let (id, request) = ((ConnectionId(0), tag), Bytes::from(vec![key, key + 1]));
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, from, 1 << 20).unwrap();
     };
-    let (synced, current) = (1000, world.service.revision.next());
-    add(&mut world, synced, b'a', current);
+    let (caught_up_tag, current) = (1000, world.service.revision.next());
+    add(&mut world, caught_up_tag, b'a', current);
     world.watches.serve(&world.service, &Limits::DEFAULT, &mut Vec::new());
     (0..1000).for_each(|tag| add(&mut world, tag, b'b' + (tag % 20) as u8, Revision(2)));
     world.service.write([(vec![b'a'], Vec::new())]);
@@ -294,7 +296,7 @@ fn watches_that_resume_together_share_one_scan_and_delay_no_synced_watch() {
         _ => None,
     });
     let with_events: Vec<_> = with_events.collect();
-    assert_eq!((with_events[0], with_events.len()), (synced, 1 + 1000 / 20));
+    assert_eq!((with_events[0], with_events.len()), (caught_up_tag, 1 + 1000 / 20));
     assert!(world.service.reads.get() < 200, "{} reads of the history", world.service.reads.get());
 }
 
@@ -401,7 +403,7 @@ fn compaction_triggers_progress_notification() {
     (0..5).for_each(|_| world.write());
     assert_eq!(count_responses(&mut world, 20), 0, "the reported revision is still in the newer half of the history");
     world.service.oldest = world.service.revision;
-    assert_eq!(count_responses(&mut world, 30), 1, "after a reconnect, the old revision would be compacted");
+    assert_eq!(count_responses(&mut world, 30), 1, "the reported revision is compacted, so a newer one is sent");
 }
 
 #[test]

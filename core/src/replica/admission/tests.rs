@@ -1,4 +1,5 @@
-//! Tests of a backlog with the default options: a target delay of 125 ms, and a send window of 32 KiB.
+//! Tests of the admission queue, [`Backlog`]. With the default options, the target delay is 125 ms and the send window
+//! is 32 KiB.
 
 use super::*;
 use crate::{
@@ -34,7 +35,7 @@ fn urgent(request: Request) -> Request {
     Request { is_urgent: true, ..request }
 }
 
-fn until(millis: u64, request: Request) -> Request {
+fn with_deadline(millis: u64, request: Request) -> Request {
     Request { deadline: at(millis), ..request }
 }
 
@@ -61,7 +62,7 @@ impl Fixture {
         test
     }
 
-    /// Runs `act` at this time. Returns the `retry_after` of each command that is refused for overload.
+    /// Runs `act` at the time `millis`. Returns the `retry_after` of each command that is refused for overload.
     fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut Turn, &Options)) -> Vec<Span> {
         let (mut rng, mut out) = (ChaCha8Rng::seed_from_u64(0), Vec::new());
         let mut turn = Turn { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
@@ -76,6 +77,7 @@ impl Fixture {
         out.into_iter().filter_map(retry_after).collect()
     }
 
+    /// Offers a request to the backlog. Returns its `retry_after` if it is refused, and `None` if it is queued.
     fn admit(&mut self, millis: u64, request: Request) -> Option<Span> {
         self.run(millis, |backlog, turn, options| backlog.admit(turn, options, 0, request)).pop()
     }
@@ -145,10 +147,10 @@ fn small_payload_is_copied_only_if_it_has_to_wait() {
 #[test]
 fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
     for (millis, request, retry_after) in [
-        (125, until(126, write(2, KIB)), None),
-        (300, until(900, write(2, KIB)), None),
-        (300, until(899, write(2, KIB)), Some(150)),
-        (300, until(301, urgent(write(2, KIB))), None),
+        (125, with_deadline(126, write(2, KIB)), None),
+        (300, with_deadline(900, write(2, KIB)), None),
+        (300, with_deadline(899, write(2, KIB)), Some(150)),
+        (300, with_deadline(301, urgent(write(2, KIB))), None),
         (2000, write(2, KIB), None),
         (2001, write(2, KIB), Some(500)),
     ] {
@@ -161,10 +163,10 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
 fn commands_are_still_refused_for_delay_for_a_while_after_congestion_ends() {
     for (millis, is_refused) in [(2299, true), (2300, false)] {
         let mut test = Fixture::new([write(1, KIB)]);
-        assert!(test.admit(300, until(301, write(2, KIB))).is_some());
+        assert!(test.admit(300, with_deadline(301, write(2, KIB))).is_some());
         test.send(300, 1);
         assert_eq!(test.admit(millis - 100, write(3, KIB)), None);
-        assert_eq!(test.admit(millis, until(millis + 1, write(4, KIB))).is_some(), is_refused);
+        assert_eq!(test.admit(millis, with_deadline(millis + 1, write(4, KIB))).is_some(), is_refused);
     }
 }
 
@@ -186,7 +188,8 @@ fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
 
 #[test]
 fn command_expires_after_three_quarters_of_its_timeout() {
-    let mut test = Fixture::new([until(400, write(1, KIB)), write(2, KIB), until(400, write(3, KIB))]);
+    let requests = [with_deadline(400, write(1, KIB)), write(2, KIB), with_deadline(400, write(3, KIB))];
+    let mut test = Fixture::new(requests);
     assert_eq!(test.run(300, |backlog, turn, _| backlog.expire(turn)), []);
     assert_eq!(test.run(301, |backlog, turn, _| backlog.expire_front(turn)), [Span::millis(125)]);
     assert_eq!(test.run(301, |backlog, turn, _| backlog.expire(turn)), [Span::millis(125)]);
@@ -196,7 +199,7 @@ fn command_expires_after_three_quarters_of_its_timeout() {
 
 #[test]
 fn retry_keeps_the_queue_position_and_updates_the_deadline() {
-    let mut test = Fixture::new([until(400, write(1, KIB)), write(2, KIB)]);
+    let mut test = Fixture::new([with_deadline(400, write(1, KIB)), write(2, KIB)]);
     let retry = of_other_connection(write(1, KIB));
     assert_eq!(test.backlog.replace_with_retry(key(1), &retry), Some(write(1, KIB).waiter));
     test.backlog.forget(ConnectionId(1));
@@ -256,12 +259,12 @@ fn only_the_writes_of_a_second_user_shorten_the_send_window() {
 fn a_costly_command_ends_its_batch_and_the_turn_of_its_tenant() {
     let of_ada = Request { caller: Caller::ANONYMOUS.with_user("ada").unwrap(), ..write(99, REQUEST_OVERHEAD) };
     let mut test = Fixture::new((1..=50).map(|sequence| write(sequence, 60)).chain([of_ada]));
-    let time = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Span::ZERO } else { COSTLY_BATCH_TIME };
+    let cost = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Span::ZERO } else { COSTLY_BATCH_TIME };
     for (number, expected) in [(1, vec![key(1)]), (2, vec![key(99), key(2)])] {
         let mut taken = Vec::new();
         test.run(0, |backlog, turn, options| {
             let take = |queued: Queued| taken.extend(queued.request.waiter.write());
-            backlog.take_ordinary(turn, options, number, &mut BatchCapacity::new(99, usize::MAX), &time, take);
+            backlog.take_ordinary(turn, options, number, &mut BatchCapacity::new(99, usize::MAX), &cost, take);
         });
         assert_eq!((taken, test.backlog.may_send_ordinary(at(0))), (expected, false));
         test.backlog.acknowledge(at(0), number);

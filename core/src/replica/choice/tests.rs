@@ -1,8 +1,9 @@
-//! Tests of the decision at one index, with three members and majorities.
+//! Tests of what a new leader decides to propose at one index. Most tests use three members and majority quorums.
 
 use super::{RequiredReports::*, *};
 use crate::{message::Unknown, quorum::QuorumSpec};
 
+/// The index under test.
 const K: Index = Index(5);
 
 fn quorums() -> QuorumSystem {
@@ -13,7 +14,7 @@ fn view(round: u64) -> View {
     View { round, node: NodeId(0) }
 }
 
-/// The batch that was proposed in this round.
+/// The batch that was proposed in `view(round)`. Each round has a different batch.
 fn batch(round: u64) -> Batch {
     Batch::start(round)
 }
@@ -48,7 +49,7 @@ fn decision<const N: usize>(answers: [Answer; N]) -> Decision {
 }
 
 #[test]
-fn committed_batch_wins_and_otherwise_the_highest_view() {
+fn committed_batch_wins_or_else_the_batch_of_the_highest_view() {
     assert_eq!(decision([empty(), empty()]), Decision::Propose(Batch::noop()));
     assert_eq!(decision([accepted(2), accepted(1)]), Decision::Propose(batch(2)));
     let committed = answer(|entry| (entry.accepted, entry.committed) = (Some((view(1), batch(1))), true));
@@ -75,7 +76,7 @@ fn chosen_index_is_never_filled_with_a_noop() {
 }
 
 #[test]
-fn members_that_may_hide_an_acceptance_must_not_form_a_quorum() {
+fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
     for (second, expected) in [
         (unknown(3, 3, false), Decision::Wait),
         (unknown(2, 3, false), Decision::Propose(batch(2))),
@@ -118,7 +119,7 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
 }
 
 #[test]
-fn one_of_two_members_suffices_if_both_have_answered() {
+fn one_intact_member_of_two_suffices_if_both_have_answered() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
     let answers = by_member([accepted(1), Answer { loss: true, ..empty() }]);
     assert_eq!(decide(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));

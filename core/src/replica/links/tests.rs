@@ -1,4 +1,4 @@
-//! Tests of what n0, a member of a bootstrapped cluster of two, records about the disks of n1.
+//! Tests of what member n0 records about the disks of member n1. The two members form a bootstrapped cluster.
 
 use super::*;
 use crate::{
@@ -8,6 +8,7 @@ use crate::{
 use alloc::vec;
 
 const N1: NodeId = NodeId(1);
+/// The nonce of the disk with which n1 votes.
 const VOTER: u128 = 2;
 
 /// The `Hello` of a disk of n1.
@@ -36,6 +37,8 @@ fn links() -> Links {
     links
 }
 
+/// Why n0 refuses `hello`, if it does. The lowest accepted level is 2. Another disk may take the link only if the
+/// voter's link has been down since time 10 or earlier.
 fn refusal(links: &Links, hello: &Hello) -> Option<LinkRefusal> {
     links.link_refusal(N1, hello, (2, Epoch::ZERO, Time(10)))
 }

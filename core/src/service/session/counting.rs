@@ -1,14 +1,18 @@
 //! Decides whether a leader's timestamp (*stamp*) may advance log time. Such a stamp is said to *count*.
 //!
 //! A leader computes its stamps as the log time after executing `base_index`, plus the time elapsed on its own clock.
-//! It does not know the stamps that another leader issued after that index. Two leaders might have started from the
-//! same log time, and one of them might have been running for a long time without followers. If the log then contained
-//! batches of both and every stamp counted, the isolated leader's stamp would make log time jump. A session registered
-//! under the other leader would then age by the time that passed before the session existed (H17).
+//! `base_index` is the leader's commit index when it begins to issue stamps. The leader does not know the stamps that
+//! another leader issued after that index.
+//!
+//! Suppose that two leaders have started from the same log time, and that one of them has been running for a long time
+//! without followers. If the log then contained batches of both leaders and every stamp counted, the isolated leader's
+//! stamp would make log time jump. A session registered under the other leader would then be charged for time that
+//! passed before the session existed, and could expire too early (H17).
 //!
 //! So a stamp counts only if every batch between `base_index` and the stamp's own batch comes from the stamp's leader.
-//! In a recovered range that mixes batches of several leaders, log time stands still; it resumes under the next leader.
-//! A stamp always counts if its leader both proposes and executes the batch while it leads.
+//! After an election, the recovered part of the log may mix batches of several earlier leaders. Log time stands still
+//! in that part, and resumes with the stamps of the new leader. A stamp always counts if its leader is still in office
+//! when it executes the batch.
 //!
 //! With this rule, the difference in log time between two batches never exceeds the time that passed between their
 //! proposals.
@@ -19,7 +23,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Decides whether a stamp advances log time, by remembering the last batch that had a stamp.
+/// Decides whether a stamp advances log time. To do so, it remembers the view and index of the last stamped batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StampFilter {
     view: View,

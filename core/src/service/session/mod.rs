@@ -16,10 +16,10 @@
 //! abandons them: copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do
 //! nothing more except expire.
 //!
-//! **Log time** advances only by the stamps of client batches, and never goes back; [`StampFilter`] decides which
-//! stamps count. A session expires after `ttl` of log time without a request. It expires at the start of the first
-//! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
-//! applied the same batches therefore have the same sessions.
+//! **Log time** advances only by the stamps (timestamps) of client batches, and never goes back; [`StampFilter`]
+//! decides which stamps count. A session expires after `ttl` of log time without a request. It expires at the start of
+//! the first batch that moves log time that far, so a request of the session in that same batch is too late. Because
+//! expiry depends only on the log, replicas that have applied the same batches have the same sessions.
 //!
 //! **Bounds.** There are at most [`Limits::sessions`] sessions. A further `Register` is refused. No session is evicted
 //! to make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood
@@ -28,16 +28,17 @@
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
 //! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
-//! it. A session that predates authentication belongs to the first user who uses it. Other users cannot see the
-//! session. The sessions of a gateway carry the requests of many users, and belong to the members. A user may open a
-//! session only while the table has more free slots than that user has sessions. So no user can fill the table.
+//! it. A session that predates authentication belongs to the first user who uses it. To all other users, the session
+//! appears to have expired. The sessions of a gateway carry the requests of many users, so the cluster's members own
+//! them jointly. A user may open a session only while the table has more free entries than that user has sessions. So
+//! no user can fill the table.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
 //! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
 //! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
 //! brief form built later, or from the current state, could differ between replicas, and from the first answer. The
-//! free space is part of the replicated state, so all replicas shorten the same replies.
+//! remaining budget is part of the replicated state, so all replicas shorten the same replies.
 
 mod counting;
 mod replies;
@@ -128,7 +129,7 @@ pub struct Machine<S> {
     sessions: Sessions,
     applied: Index,
     log_time: Time,
-    counting: StampFilter,
+    stamp_filter: StampFilter,
     origin: Origin,
     /// Progress of the current snapshot.
     capture: SnapshotStage,
@@ -185,7 +186,7 @@ impl<S: Service> Machine<S> {
             sessions: Sessions::new(ttl),
             applied: Index::ZERO,
             log_time: Time::ZERO,
-            counting: StampFilter::ZERO,
+            stamp_filter: StampFilter::ZERO,
             origin: Origin::Empty,
             capture: SnapshotStage::Idle,
         }
@@ -206,7 +207,7 @@ impl<S: Service> Machine<S> {
         self.service.configure(configuration);
     }
 
-    /// Applies the settings and the level of an epoch to the next batches.
+    /// Applies the settings and the feature level of an epoch to the next batches.
     pub(crate) fn enter(&mut self, epoch: &EpochConfiguration) {
         self.configure(&epoch.configuration);
         self.service.set_level(epoch.level);
@@ -242,7 +243,7 @@ impl<S: Service> Machine<S> {
             }
         }
         let Some(stamp) = batch.stamp() else { return };
-        if self.counting.counts(index, &stamp) {
+        if self.stamp_filter.counts(index, &stamp) {
             self.log_time = self.log_time.max(stamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
@@ -295,7 +296,9 @@ impl<S: Service> Machine<S> {
         replies.distribute(&mut answers[first_answer..]);
     }
 
-    /// Returns the caller's owner id. Refuses a command whose session belongs to someone else.
+    /// Refuses a command whose session belongs to someone else. Otherwise returns the id under which the caller owns
+    /// sessions: the user's id, or `NonZeroU64::MAX` for a session of the members. The id is `None` if the service does
+    /// not identify callers.
     #[inline]
     fn check_owner(
         &mut self,
@@ -394,14 +397,14 @@ impl<S: Service> Machine<S> {
         self.service.free_garbage();
     }
 
-    /// The current log time: the highest stamp that counted.
+    /// The current log time: the highest time of any stamp that passed the [`StampFilter`].
     pub fn log_time(&self) -> Time {
         self.log_time
     }
 
     /// The filter that decides which later stamps advance log time.
-    pub fn counting(&self) -> StampFilter {
-        self.counting
+    pub fn stamp_filter(&self) -> StampFilter {
+        self.stamp_filter
     }
 
     /// Whether the state comes from a backup and, if so, whether the restored cluster has started.
@@ -409,8 +412,8 @@ impl<S: Service> Machine<S> {
         self.origin
     }
 
-    /// The [level](crate::level) that a program needs to read this state. It may exceed the cluster's level after a
-    /// restore, and in a new cluster.
+    /// The [feature level](crate::level) that a program must support to read this state. This level may exceed the
+    /// cluster's level after a restore, and in a new cluster.
     pub(crate) fn level(&self) -> u32 {
         if self.service.time_of_day().is_some_and(UnixTime::is_known) {
             return INSIGHT_LEVEL;
@@ -427,7 +430,7 @@ impl<S: Service> Machine<S> {
     /// whatever the state's size.
     pub fn state_hash(&self) -> u64 {
         let state = hash_state(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
-        self.origin.hash_with(self.counting.hash_with(state))
+        self.origin.hash_with(self.stamp_filter.hash_with(state))
     }
 
     /// Number of open sessions.
@@ -515,18 +518,18 @@ impl<S: Service> Machine<S> {
     }
 
     /// An empty state with the given log time and stamp filter, ready to restore a snapshot taken at `applied`.
-    pub fn blank(&self, applied: Index, log_time: Time, counting: StampFilter) -> Self {
+    pub fn blank(&self, applied: Index, log_time: Time, stamp_filter: StampFilter) -> Self {
         Self {
             applied,
             log_time,
-            counting,
+            stamp_filter,
             limits: self.limits,
             ..Self::new(self.service.blank(), self.sessions.ttl())
         }
     }
 
-    /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry.
-    /// All sessions are ended.
+    /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry
+    /// (see [`Origin::Waiting`]). All sessions are ended.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
         let highest_session_index = match self.origin {
@@ -535,11 +538,11 @@ impl<S: Service> Machine<S> {
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
-        let (applied, log_time, counting) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
+        let (applied, log_time, stamp_filter) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
         Self {
             applied,
             log_time,
-            counting,
+            stamp_filter,
             origin,
             limits: self.limits,
             ..Self::new(self.service, self.sessions.ttl())

@@ -1,5 +1,7 @@
 //! The reply window of one session: the cached replies that its client has not acknowledged yet. The *acknowledged
-//! mark* is the sequence number up to which the client needs no more replies.
+//! mark* is the sequence number up to which the client needs no more replies. Each sequence number above the mark has
+//! one *slot* for its reply. If the session has no room for a long reply, it keeps a *brief form*, a short substitute
+//! that the service provides.
 
 use crate::{
     audit::{self, AuditResult},
@@ -14,14 +16,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// acknowledged mark.
 pub const IN_FLIGHT_MAX: usize = 64;
 
-/// The longest reply, in bytes, that is stored in its slot without an allocation. The brief form of a reply
-/// therefore always fits.
+/// The longest reply, in bytes, that is stored in its slot without an allocation. This limit equals the maximum size of
+/// a reply's brief form, so a brief form always fits into a slot.
 const INLINE_MAX: usize = BRIEF_REPLY_MAX;
 
 /// The replies above the acknowledged mark.
 ///
 /// - `slots[i]` belongs to sequence number `mark + 1 + i`; the last slot is never empty.
-/// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each answer uses one.
+/// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each answer uses only one slot.
 /// - `hash_sum` is the sum of the replies' hashes.
 /// - `shared_bytes` is the total length of the long replies, which are stored as [`Payload::Shared`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -18,7 +18,8 @@ use core::{num::NonZeroU64, ops::Bound};
 ///
 /// - `expiry_queue` has one entry for each session. The entry's time is no later than the session's expiry. Requests
 ///   are far more frequent than expiries, so an entry is rescheduled only when it is due, not on every request.
-/// - `hash_sum` is the sum of the sessions' hashes, and `cached_bytes` is the total size of their long replies.
+/// - `hash_sum` is the sum of the sessions' hashes, and `cached_bytes` is the total size of their long replies. A
+///   reply is *long* if it is not stored inline and needs an allocation of its own ([`Payload::Shared`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {
     ttl: Span,
@@ -43,6 +44,8 @@ pub(super) struct CapturedSession {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
+    /// The id of the user who may use the session, or `NonZeroU64::MAX` for a session that the members use.
+    /// `None` until an identified caller claims the session.
     owner: Option<NonZeroU64>,
     replies: Replies,
     /// Log time of the last request.
@@ -105,6 +108,7 @@ impl Sessions {
         self.by_id.len()
     }
 
+    /// The number of open sessions that belong to `owner`.
     pub fn count_of(&self, owner: NonZeroU64) -> usize {
         self.owned.of(Tenant(owner.get()))
     }
@@ -211,8 +215,8 @@ impl Sessions {
         self.capture = None;
     }
 
-    /// Copies the next session into `copy`, as it was when the snapshot started. The copy is cheap, because long
-    /// replies are shared.
+    /// Copies the next session into `copy`, as it was when the snapshot started. The copy is cheap, because it shares
+    /// the bytes of long replies with the original.
     pub fn snapshot_next(&mut self, copy: &mut Option<CapturedSession>) -> Captured {
         let Some(capture) = &mut self.capture else { return Captured::End };
         let first = |from: Bound<&SessionId>| self.by_id.range((from, Bound::Unbounded)).next();
@@ -226,7 +230,8 @@ impl Sessions {
         captured
     }
 
-    /// Restores a session from a snapshot. Returns false if the ids of the sessions are out of order.
+    /// Restores a session from a snapshot. `mark` is the sequence number up to which the client has acknowledged the
+    /// replies. Returns false if `id` is not above the ids of all sessions restored so far.
     pub fn restore(&mut self, id: SessionId, last_active: Time, mark: Sequence) -> bool {
         if self.by_id.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return false;

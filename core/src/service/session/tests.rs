@@ -1,5 +1,7 @@
 //! Tests of exactly-once execution: duplicates, the acknowledged mark, expiry by log time, and limits. The tests
-//! apply whole batches.
+//! apply whole batches. The *mark* of a session is the highest `acked` sequence number that its client has sent.
+//!
+//! The prefixes `f19` and `f20` of test names refer to the numbered faults in `docs/prototype-faults.md`.
 
 use super::*;
 use crate::{
@@ -15,7 +17,8 @@ use rand_chacha::{
 
 const TTL: Span = Span(100);
 
-/// A machine with its log. Tests refer to a session by its position in `sessions`.
+/// A state machine to which tests apply batches at consecutive indexes.
+/// Tests refer to a session by its position in `sessions`.
 struct Log {
     machine: Machine<Tape>,
     index: u64,
@@ -155,7 +158,7 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
         (3, 0, reply(2, false)),
         (66, 0, reply(4, true)),
         (67, 0, CommandResult::OutOfWindow),
-        // Although the request is refused, the mark moves to 5, and the replies below it are dropped.
+        // Although the request is refused, the mark moves to 5, and the cached replies up to 5 are dropped.
         (70, 5, CommandResult::OutOfWindow),
         (4, 0, CommandResult::Stale),
         (69, 0, reply(5, true)),
@@ -459,8 +462,8 @@ fn f20_session_ids_are_unique_and_replies_are_not_shared() {
     let mut log = Log::new(1);
     let first = log.request(0, 1, 0);
     assert_eq!(log.apply_one(first), reply(1, true));
-    // A returning client registers alone, then with others in the same batch, and again after all sessions have
-    // expired.
+    // More sessions are registered: one in a batch of its own, two in a shared batch, and one after all earlier
+    // sessions have expired.
     log.register(0);
     log.apply(0, &[Command::Register, Command::Register]).iter().for_each(|answer| match answer {
         CommandResult::Registered { session, .. } => log.sessions.push(*session),

@@ -36,11 +36,12 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     fixture.apply();
     let (index, state_hash) = (fixture.machine.applied(), fixture.machine.state_hash());
     let genesis = fixture.history.latest().clone();
-    // `detail_count` is 0 for a change of settings only, 1 with disks, and 2 with disks, addresses and a higher level.
-    for (at, epoch, detail_count) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
+    // `case` selects what a configuration change contains. Case 0 has only settings. Case 1 adds disks. Case 2 adds
+    // disks, addresses and a higher feature level.
+    for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
-        let (disks, addresses) = (vec![DiskNonce(1); detail_count.min(1)], vec![Default::default(); detail_count / 2]);
-        let change = Change { epoch: Epoch(epoch), level: detail_count.max(1) as u32, draft, disks, addresses };
+        let (disks, addresses) = (vec![DiskNonce(1); case.min(1)], vec![Default::default(); case / 2]);
+        let change = Change { epoch: Epoch(epoch), level: case.max(1) as u32, draft, disks, addresses };
         fixture.history.observe(Index(at), &Batch::change(&change));
         let blocks = fixture.snapshot();
         let mut restorer = Restorer::begin(&fixture.machine, &genesis);
@@ -80,7 +81,7 @@ fn snapshot_with_overflowing_counter_is_rejected() {
     };
     let session = |index, acked_sequence| part(1, &[index, 0, 0, acked_sequence]);
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
-    assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "a session of a later batch");
+    assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "registered after the snapshot");
     for (index, number, is_valid) in [
         (0, SNAPSHOT_COUNTER_MAX / 2 - 1, true),
         (0, SNAPSHOT_COUNTER_MAX / 2, false),

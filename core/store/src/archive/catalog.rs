@@ -1,5 +1,6 @@
-//! The times and revisions that an archive covers. They follow from the names of the objects alone, so a follower needs
-//! no decryption key to resume or to prune.
+//! The times and revisions that an archive covers. They can be derived from the names of the archive's objects alone.
+//! So the [`Follower`](super::Follower), the client that writes the archive, needs no decryption key to resume its work
+//! or to prune old objects.
 
 use super::Point;
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
@@ -7,13 +8,14 @@ use core::fmt;
 use iosdb_core::{ClusterId, Revision, UnixTime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+/// A file of an archive: a full backup (a base), or the changes of a period (a segment).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Object {
     Base(Point),
     Segment(Period),
 }
 
-/// A piece of the stream. Periods are ordered by their ends.
+/// The part of the stream of changes between two points. Periods are ordered by their ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Period {
     pub end: Point,
@@ -83,6 +85,7 @@ impl Until {
         self.includes(point.time, point.revision)
     }
 
+    /// Whether all changes that this limit includes lie before `point`.
     fn is_complete_at(self, point: Point) -> bool {
         match self {
             // Changes after the point may have the same timestamp.
@@ -178,7 +181,7 @@ impl Catalog {
         periods
     }
 
-    /// The periods after the first base whose states cannot be restored.
+    /// The periods whose states cannot be restored, except for the time before the first base.
     pub fn gaps(&self) -> Vec<Period> {
         let covered = self.covered();
         let ends = covered.iter().skip(1).map(|period| period.start).chain(self.segments.last().map(|last| last.end));
@@ -203,7 +206,7 @@ impl Catalog {
         Ok(self.plan_from(base, until))
     }
 
-    /// The plan that replays the changes from `base` on. It ends early at a gap.
+    /// The plan that replays the changes from `base` on. If there is a gap before `until`, the plan ends at the gap.
     pub fn plan_from(&self, base: Point, until: Until) -> Plan {
         let (mut reached, mut segments) = (base, Vec::new());
         for segment in self.chain(base) {

@@ -3,6 +3,9 @@
 //! The follower hands out [`Task`]s, at most one of each kind at a time, and is told how each has ended. So the
 //! follower keeps reading while a slow backup target stores a segment, and keeps storing segments while a large base is
 //! copied.
+//!
+//! The [parent module](super) defines the terms *stream*, *position*, *base* and *segment*. To *seal* a segment is to
+//! stop adding changes to it and to queue it for storing.
 
 use super::{BackupRequest, Catalog, Object, Page, Period, Point};
 use crate::{Codec, ExecutionError, OperationReply, Reply};
@@ -15,6 +18,7 @@ use iosdb_core::{Span, Time, UnixTime};
 pub struct FollowOptions {
     /// The pause after a read that has reached the end of the stream.
     pub read_every: Span,
+    /// The interval at which segments are sealed, and at which the follower reports its progress to the cluster.
     pub segment_every: Span,
     /// While the cluster is idle, an empty segment is stored at this interval, to record that nothing has changed.
     pub empty_segment_every: Span,
@@ -54,7 +58,7 @@ pub enum Task {
     Read(BackupRequest),
     Write(BackupRequest),
     Store(Object, Bytes),
-    /// Store a backup as [`Object::Base`], and then list the archive if it is pruned.
+    /// Store a backup as [`Object::Base`]. Then, if [`FollowOptions::keep_for`] is set, list the archive's objects.
     TakeBase,
     Delete(Object),
 }
@@ -65,8 +69,9 @@ pub struct Done {
     /// The cluster's reply, if the task was a read or a write.
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
-    /// The objects that were listed after a base. Only a listing reveals a base whose task has failed after it took
-    /// effect, or a late segment of an earlier follower. Unknown objects would never be pruned.
+    /// The objects that [`Task::TakeBase`] has listed. Without this listing, the follower would not know of some
+    /// objects and would never prune them: a base that was stored although its task failed, or a segment that arrived
+    /// late from an earlier follower.
     pub listed: Vec<Object>,
 }
 
@@ -75,7 +80,8 @@ pub struct Done {
 pub enum FollowError {
     /// The cluster no longer has the changes after this point.
     Outrun(Point),
-    /// The cluster has lost changes that the archive has, up to this point. It reuses their positions for new changes.
+    /// The archive has changes up to this point, but the cluster has lost some of them. The cluster reuses their
+    /// positions for new changes.
     Diverged(Point),
     Refused(ExecutionError),
     InvalidReply,
@@ -92,7 +98,8 @@ impl fmt::Display for FollowError {
             Self::Diverged(Point { time, revision, .. }) => write!(
                 f,
                 "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
-                 by a start from an old copy of its data. Keep this archive, and follow into a new path"
+                 because it was started from an old copy of its data. Keep this archive, and start a new one at \
+                 another path"
             ),
             Self::Refused(error) => write!(f, "the cluster refuses to be followed: {error}"),
             Self::InvalidReply => f.write_str("the reply of the cluster does not continue the archive"),
@@ -122,7 +129,7 @@ pub struct Follower {
     open_segment: Option<Period>,
     /// The encoded pages of `open_segment`.
     pages: Vec<u8>,
-    /// When the previous segment ended, and whether it was empty.
+    /// When the previous segment was sealed, and whether that segment was empty.
     sealed: (Time, bool),
     /// The sealed segments that wait to be stored, oldest first.
     queue: VecDeque<(Period, Bytes)>,
@@ -135,7 +142,7 @@ pub struct Follower {
     unverified_base: Option<Point>,
     next_periodic_base: Time,
     base_retry_delay: Span,
-    /// After [`Follower::drain`]: how many more reads must reach the end of the stream.
+    /// How many more reads must reach the end of the stream before the shutdown. `None` until [`Follower::drain`].
     reads_left: Option<u8>,
 }
 
@@ -143,7 +150,7 @@ impl Follower {
     /// A follower that continues the archive with this catalog, which may be empty.
     pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
-        // Without segments, the stream starts at the first base. A later one would leave a gap between the two.
+        // Without segments, the stream starts at the first base. Starting at a later base would leave a gap.
         let last = catalog.segments.last().map(|segment| segment.end).or(catalog.bases.first().copied());
         let is_after_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
         Self {
@@ -193,7 +200,8 @@ impl Follower {
                 tasks.push(Task::TakeBase);
             }
         }
-        // A report also advances the time of an idle cluster, and with it the end of the archive.
+        // A report is a write, so it also advances the time of an idle cluster. That lets the end time of the archive
+        // advance too.
         if begin(&mut self.timers.write) {
             let time = self.catalog.end().map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
@@ -206,7 +214,8 @@ impl Follower {
         tasks
     }
 
-    /// An object that has expired by both the cluster's clock and the local one, so one wrong clock deletes nothing.
+    /// An object that has expired by both the cluster's clock and the local clock. Both are checked so that a single
+    /// wrong clock cannot cause an early deletion.
     fn expired(&self, now: Time) -> Option<Object> {
         let local_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
         self.catalog.expired(local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
@@ -250,7 +259,7 @@ impl Follower {
         self.may_have_diverged = true;
         let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
         let end = self.unverified_base.unwrap_or(open_segment.end);
-        match page_in(reply) {
+        match decode_page(reply) {
             Ok(Some(_)) | Err(FollowError::Refused(ExecutionError::Compacted(_))) if self.unverified_base.is_some() => {
                 (self.unverified_base, self.timers.read) = (None, now);
                 Ok(())
@@ -283,7 +292,7 @@ impl Follower {
 
     fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
         self.timers.write = now + self.options.segment_every;
-        if let Some(Page { end, .. }) = reply.map_or(Ok(None), page_in)?.filter(|_| self.open_segment.is_none()) {
+        if let Some(Page { end, .. }) = reply.map_or(Ok(None), decode_page)?.filter(|_| self.open_segment.is_none()) {
             self.open_segment = Some(Period { start: end, end });
             self.needs_base_from = Some(end.position);
         }
@@ -318,8 +327,9 @@ impl Follower {
     }
 }
 
-/// `None` for a reply without a page, such as the brief reply to a repeated write.
-fn page_in(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
+/// Decodes the page in a reply. Returns `None` for a reply without a page, such as [`Reply::Brief`] for a retried
+/// write.
+fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
     match Reply::decode(reply).map_err(|_| FollowError::InvalidReply)? {
         Reply::Outcomes(outcomes) => {
             Ok(if let [OperationReply::Stream(page)] = outcomes[..] { Some(page) } else { None })

@@ -1,4 +1,5 @@
-//! Applies the segments of an archive, one by one, to a store that was read from a base.
+//! Applies the segments of an archive (its files of changes), one by one, to a store that was read from a base (a full
+//! backup).
 
 use super::{Object, Page, Period, Plan, Until};
 use crate::{Keys, List, Store, stream::StreamChange};
@@ -13,19 +14,20 @@ pub struct Replay<'a> {
     store: &'a mut Store,
     cluster: ClusterId,
     until: Until,
-    /// The position of the next change.
+    /// The position of the next change in the stream of changes.
     position: u64,
-    /// Whether the next change is beyond `until`. The plan may still have further segments, if that change's revision
-    /// spans several segments.
+    /// Whether the replay has reached a change beyond `until`. The plan may still list further segments, because the
+    /// changes of one revision can span several segments. Those further segments are skipped.
     has_ended: bool,
+    /// The keys whose history is kept. See [`Replay::begin`].
     history_of: Option<Keys<'a>>,
 }
 
 impl<'a> Replay<'a> {
     /// Starts a replay. `store` must be freshly read from the base of the plan; otherwise the result is `None`.
     ///
-    /// If `history_of` names keys, the store keeps their history, up to the limit `history_bytes`, and ignores changes
-    /// of all other keys. With `None`, the store applies all changes and keeps no history.
+    /// If `history_of` names keys, the store keeps their history, up to its own limit `history_bytes`, and ignores
+    /// changes of all other keys. If `history_of` is `None`, the store applies all changes and keeps no history.
     pub fn begin(store: &'a mut Store, plan: &Plan, history_of: Option<Keys<'a>>) -> Option<Self> {
         let is_base = store.begin_replay(plan.base).is_some();
         is_base.then_some(Self {

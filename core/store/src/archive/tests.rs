@@ -1,4 +1,5 @@
-//! The simulator runs followers and replays under faults. These tests cover names, boundaries and forged segments.
+//! Tests of object names, boundary cases and forged segments. The simulator tests how an archive is written and
+//! replayed under faults.
 
 use super::*;
 use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
@@ -24,7 +25,7 @@ fn catalog(bases: &[u64], segments: &[(u64, u64)]) -> Catalog {
 }
 
 #[test]
-fn only_exact_names_are_objects() {
+fn only_names_in_the_exact_format_are_parsed_as_objects() {
     let name = "00000000000000000000000000000007_0000000001000-1-1_0000000002000-2-2.segment";
     assert_eq!(Object::parse(name), Some((CLUSTER, Object::Segment(period(1, 2)))));
     for (old, new) in [(".segment", ".segment.12.part"), (".segment", ".base"), ("-2-2", "-2-0"), ("-1-1", "-1-01")] {
@@ -33,7 +34,7 @@ fn only_exact_names_are_objects() {
 }
 
 #[test]
-fn a_moment_in_a_gap_has_no_plan() {
+fn a_moment_in_a_gap_cannot_be_restored() {
     let catalog = catalog(&[2, 8], &[(1, 3), (3, 5), (3, 4), (6, 9), (10, 11)]);
     assert_eq!(catalog.covered(), [period(2, 5), period(8, 9)]);
     assert_eq!(catalog.gaps(), [period(5, 8), period(9, 11)]);
@@ -45,7 +46,7 @@ fn a_moment_in_a_gap_has_no_plan() {
 }
 
 #[test]
-fn a_base_is_pruned_only_if_both_clocks_say_it_is_old() {
+fn a_base_is_pruned_only_if_it_is_old_by_both_the_cluster_clock_and_the_local_clock() {
     let prunes = |cluster_seconds: u64, local_seconds: u64| {
         let options = FollowOptions { keep_for: Some(Span::secs(10)), ..FollowOptions::default() };
         let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
@@ -55,11 +56,13 @@ fn a_base_is_pruned_only_if_both_clocks_say_it_is_old() {
     assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);
 }
 
-/// Found by seed 71020365: a base that seemed to fail was taken again, and the follower died before its first segment.
+/// Found by seed 71020365. The follower stored a base, believed that this had failed, and stored a second base. Then it
+/// died before it had stored any segment.
 #[test]
-fn an_archive_without_segments_verifies_its_last_base_and_continues_at_its_first() {
+fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_first_base() {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
-    // The cluster has made its eighth change at `time`. Returns the position and the result of the first two reads.
+    // The closure resumes the archive from a cluster that made its eighth change at `time`. It returns the position and
+    // the result of each of the follower's first two reads.
     let resume = |time| {
         let mut store = Store::default();
         store.set_time_of_day(UnixTime(1000));
@@ -86,7 +89,7 @@ fn a_cluster_below_the_insight_level_cannot_be_followed() {
 }
 
 #[test]
-fn a_cluster_that_has_lost_changes_does_not_continue_the_archive() {
+fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     // The archive ends at time 2000, after two changes. The closure resumes the archive from a store that has made
     // `changes` at `time`. It returns the result of the first read, and whether a base is taken.

@@ -1,4 +1,4 @@
-//! The format of a backup, which `ios backup` and `etcdctl snapshot save` write, and `ios restore` reads.
+//! The format of a backup, as written by `ios backup` and `etcdctl snapshot save`, and read by `ios restore`.
 //!
 //! ```text
 //! {"cluster":"5a0c...","format":"ios-backup-2","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
@@ -99,7 +99,7 @@ impl Encoder {
         self.filter.feed(block).inspect(|bytes| self.checksum.add(bytes))
     }
 
-    /// See [`BackupFilter::point`].
+    /// The snapshot's position in the store's stream of changes. See [`BackupFilter::point`].
     pub fn point(&self) -> Option<Point> {
         self.filter.point()
     }
@@ -115,8 +115,8 @@ impl Encoder {
 /// Formats Unix nanoseconds as a UTC timestamp in whole seconds. Every `u64` is in range.
 pub fn utc(unix_ns: u64) -> String {
     let seconds = (unix_ns / 1_000_000_000).cast_signed();
-    let time = OffsetDateTime::from_unix_timestamp(seconds).expect("within the year 2554");
-    time.format(&Rfc3339).expect("its year has four digits")
+    let time = OffsetDateTime::from_unix_timestamp(seconds).expect("u64 nanoseconds end in the year 2554");
+    time.format(&Rfc3339).expect("the year has four digits")
 }
 
 /// Computes the trailer of a backup: padding and checksum.

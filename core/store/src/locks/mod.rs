@@ -16,12 +16,14 @@ use iosdb_core::LeaseId;
 pub const SHOWN_VALUE_BYTES_MAX: usize = 1024;
 /// Separates the lease id from the number of permits in the key of a semaphore.
 pub(crate) const PERMITS_SEPARATOR: &str = "-of-";
-/// The longest suffix of a participant's key: a slash, a signed lease id, and the number of permits.
+/// The longest suffix of a participant's key: a slash, a lease id with a possible minus sign, and the number of
+/// permits.
 const SUFFIX_BYTES_MAX: usize = 32;
 /// The Python clients `etcd3` and `etcd3gw` hold a lock by creating one key below this prefix, with a lease.
 const PYTHON_PREFIX: &[u8] = b"/locks/";
 
-/// Returns the name and the number of permits of the lock, election or semaphore that `key` takes part in, if any.
+/// If `key` belongs to a holder or waiter of a lock, an election or a semaphore, returns `(name, permits)`: the name of
+/// that lock, election or semaphore, and how many holders it allows at a time.
 /// `lease` is the lease that the key is attached to.
 pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
     let parse_queue_key = || {

@@ -11,8 +11,9 @@ use serde::Deserialize;
 /// The encoded rows of one queue, ordered by their fencing token (the key's create revision) and key.
 type Rows = BTreeMap<(Revision, Bytes), Vec<u8>>;
 
-/// Collects the pages of a listing. A driver sends [`LockListing::request`] as a read, and repeats that until the
-/// method returns `None`. Each page may show a different revision.
+/// Collects the pages of a listing. A driver sends the result of [`LockListing::request`] as a read, passes the reply
+/// to [`LockListing::on_reply`], and repeats these steps until `request` returns `None`. Each page may show a different
+/// revision.
 #[derive(Clone, Debug)]
 pub struct LockListing {
     prefix: Vec<u8>,
@@ -27,15 +28,15 @@ pub struct Queue<'a> {
     pub permits: u32,
     /// The number of holders. They are the first participants in the queue.
     pub holder_count: usize,
-    /// The number of participants in nested queues, such as `a/b` for the name `a`. Finding the holders visits each of
-    /// those participants, so this number measures the work for this queue.
+    /// The number of participants in nested queues, such as the queue `a/b` within `a`. The search for the holders
+    /// visits each of those participants, so this number measures the cost of listing this queue.
     pub nested_count: usize,
     rows: &'a Rows,
 }
 
 pub struct Participant<'a> {
     pub key: &'a [u8],
-    /// Empty if the value only describes the process.
+    /// The key's value. It is empty here if the stored value only holds `host`, `process` and `program`.
     pub value: &'a [u8],
     pub lease: LeaseId,
     pub token: Revision,
@@ -58,7 +59,7 @@ struct Description {
 }
 
 impl LockListing {
-    /// Lists the names that begin with `prefix`.
+    /// Starts a listing of the queues whose names begin with `prefix`.
     pub fn new(prefix: &[u8]) -> Self {
         Self { prefix: prefix.to_vec(), next: Some(Default::default()), queues: BTreeMap::new() }
     }
@@ -85,7 +86,7 @@ impl LockListing {
         Ok(())
     }
 
-    /// The queues in the order of their names, from the name `from` on.
+    /// The queues in the order of their names, starting at the name `from`.
     pub fn queues(&self, from: &[u8]) -> impl Iterator<Item = Queue<'_>> {
         self.queues
             .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))

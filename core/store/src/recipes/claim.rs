@@ -1,4 +1,5 @@
-//! A claim to a lease, a lock, leadership or a semaphore permit, from the first request to the cleanup.
+//! A *claim* is the state machine that acquires, holds and finally releases a lease, a lock, the leadership of an
+//! election, or a semaphore permit.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Report, Target,
@@ -23,7 +24,7 @@ pub struct ClaimOptions {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holding {
     pub lease: LeaseId,
-    /// `None` if only a lease is claimed.
+    /// The key and the fencing token that prove the claim. `None` if only a lease is claimed.
     pub fence: Option<Fence>,
     /// The application must stop relying on the claim at this time, unless a refresh of the lease extends the claim.
     pub until: Time,
@@ -160,7 +161,8 @@ impl Claim {
 impl Recipe for Claim {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let context = &mut StepContext { now, out };
-        // The application stops at `until`, so an answer that arrives after that time must not revive the claim.
+        // The application stops relying on the claim at `until`, so an answer that arrives after that time must not
+        // revive the claim.
         if self.holding().is_some_and(|holding| holding.until <= now) {
             self.end(context, End::Lost);
         }

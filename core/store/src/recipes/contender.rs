@@ -1,8 +1,8 @@
 //! A contender for a lock or an election, with a lease that the caller keeps alive. The contender implements etcd's
 //! `Lock` and `Campaign` calls. So unlike a [`Claim`](super::Claim), it follows etcd in these points:
 //!
-//! - Every older key under `NAME/` is ahead of the contender, even one without a lease.
-//! - If the contender's key already exists, the key gets the new value even while the contender waits.
+//! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease.
+//! - If the contender's key already exists, the contender writes its value to that key, even before it has won.
 //! - If the key is deleted, the contender has lost, and does not queue again.
 //! - Once the contender has won, the lease's owner is responsible for the key.
 
@@ -39,9 +39,9 @@ pub enum ContenderState {
 }
 
 /// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, if the key is known
-/// to exist. If that is still unknown, the deletion is skipped. Deferring it would be unsafe: later the caller may
-/// have retried, and a new contender with the same lease may have won with that key. So, as with etcd, such a key stays
-/// until a new contender adopts it or the lease ends.
+/// to exist. If the write that creates the key has no known outcome yet, the deletion is skipped. Deferring the
+/// deletion would be unsafe: meanwhile the caller may have retried, and a new contender with the same lease may have
+/// won with that key. So, as with etcd, such a key stays until a new contender adopts it or the lease ends.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,

@@ -3,7 +3,8 @@
 //! The client chooses the lease id. So when the outcome of the grant is unknown, a refresh of that id tells whether the
 //! lease exists. Each id is granted only once: if the lease does not exist, the next grant uses a new id. So an id
 //! always means the same lease, and a successful refresh proves that the lease and its keys have existed without
-//! interruption. An abandoned grant may still be executed. The lease that it creates has no keys, and expires.
+//! interruption. A grant that the client has abandoned may still be executed later. That is harmless: the resulting
+//! lease has no keys, and expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -69,7 +70,8 @@ impl LeaseKeeper {
         self.valid_until
     }
 
-    /// The time at which the lease becomes unconfirmed, unless an answer arrives first.
+    /// The time at which a refresh will have gone unacknowledged for a whole refresh interval. From then on the lease
+    /// is reported as *unconfirmed*: still held, but at risk. `Time::NEVER` if no refresh is unacknowledged.
     pub fn unconfirmed_at(&self) -> Time {
         self.unacknowledged_since.map_or(Time::NEVER, |sent_at| sent_at + self.refresh_interval())
     }
@@ -160,7 +162,8 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// Records that a grant or refresh sent at time `sent_at` has succeeded, so the lease existed after that time.
+    /// Records that a grant or refresh sent at time `sent_at` has succeeded, so the lease existed after that time. The
+    /// client relies on only 99 % of the TTL, to allow for clock drift.
     fn confirm(&mut self, sent_at: Time, ttl: Span) {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;

@@ -6,19 +6,20 @@
 //! the same code.
 //!
 //! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
-//! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as etcd does.
+//! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as in etcd.
 //! - [`Observer`] reports the leader of an election, and changes of the leader or of its value.
 //!
 //! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
 //! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
 //!
 //! # How long a lease is held
-//! The store ends a lease one time to live after the last refresh, measured in log time. The client cannot see log
-//! time, so it uses its own monotonic clock. It counts from the moment when it *sent* the last acknowledged refresh,
-//! and regards the lease as held for 99 % of the time to live. The refresh was executed after it was sent, so the
-//! client stops before the store ends the lease, as long as the clock rates of client and members differ by less than
-//! 1 %. The application must stop at that 99 % mark without waiting to be told. A paused process cannot notice that the
-//! mark has passed, so only a write guarded by the [`Fence`] is safe in all cases.
+//! The store ends a lease when its time to live (TTL) has passed since the last refresh, measured in log time. The
+//! client cannot see log time, so it uses its own monotonic clock. It counts from the moment when it *sent* the last
+//! acknowledged refresh, and regards the lease as held for 99 % of the TTL. The refresh was executed after it was sent,
+//! so the client stops relying on the lease before the store ends it, as long as the clock rates of client and members
+//! differ by less than 1 %. The application must stop its protected work at that deadline without waiting to be told.
+//! A paused process cannot notice that the deadline has passed, so only a write guarded by the [`Fence`] is safe in all
+//! cases.
 
 mod claim;
 mod contender;
@@ -94,7 +95,8 @@ pub enum RecipeOutput {
     },
     /// An event for the application.
     Report(Report),
-    /// The recipe needs nothing more and can be dropped. If it is dropped earlier, its lease remains until it expires.
+    /// The recipe needs nothing more and can be dropped. If a recipe is dropped before this output, its lease is not
+    /// revoked and has to expire.
     Finished,
 }
 

@@ -24,8 +24,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// The leader of the election `name`, given the election's oldest key `pair`. A key without a lease is unrelated
-    /// data, and causes an error.
+    /// The leader of the election `name`. `pair` is the election's oldest key with its value. A key without a lease
+    /// does not belong to a candidate, and causes an error.
     pub fn of(name: &[u8], pair: &Pair<'_>) -> Result<Self, String> {
         if pair.metadata.lease == LeaseId::NONE {
             return Err(name_in_use(name, pair.key));

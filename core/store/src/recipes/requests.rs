@@ -14,7 +14,7 @@ use iosdb_core::{
 };
 
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
-/// are timeouts, and by then the client has already backed off.
+/// are timeouts, and the client has already backed off by the time it reports a timeout.
 const RETRY_DELAY: Span = Span::millis(20);
 /// The timeout of one attempt.
 pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);
@@ -42,8 +42,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// `parity` is 0 for even request ids and 1 for odd ones, so that the ids of a recipe's two sequences never
-    /// collide.
+    /// `parity` is 0 for even request ids and 1 for odd ones. A recipe may have two sequences, and gives them different
+    /// parities so that their ids never collide.
     pub fn new(parity: u64) -> Self {
         Self { last_id: OperationId(parity), pending_since: None, not_before: Time::ZERO }
     }

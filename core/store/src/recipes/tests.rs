@@ -1,4 +1,5 @@
-//! Scripted tests of recipes against a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
+//! Scripted tests of the recipes (leases, locks, semaphores and elections) against a real store. Each test checks one
+//! rule. Its script is a transcript of the recipes' inputs (marked with `>`) and outputs.
 //!
 //! `sim/engine/src/world/claims/` runs the same recipes with faults, and checks mutual exclusion.
 
@@ -30,6 +31,7 @@ struct Client {
     watch: Option<(WatchId, Bytes, Revision)>,
 }
 
+/// A recipe that acquires and holds `target`. Without a target, the recipe holds only a lease.
 fn claim(target: Option<Target>, seed: u64) -> Claim {
     Claim::new(ClaimOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Span::secs(60) }, seed)
 }
@@ -100,7 +102,7 @@ impl Harness {
     }
 
     /// The oldest pending request of a client is executed, but its answer is lost. The retry gets the brief form of the
-    /// reply.
+    /// reply, which is all that a session keeps if it has no room for the whole reply.
     fn answer_briefly(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
@@ -117,7 +119,7 @@ impl Harness {
         self
     }
 
-    /// The oldest pending request of a client gets no answer. `executed` says whether it took effect.
+    /// The oldest pending request of a client gets no answer. `executed` says whether the request took effect.
     fn lose_answer(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
@@ -312,7 +314,7 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
 }
 
 #[test]
-fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
+fn lease_is_unconfirmed_if_a_refresh_gets_no_answer_and_is_lost_at_expiry() {
     let mut harness = Harness::new();
     harness.start(claim(None, 1)).answer_all(0).clear();
     harness.wake(0).answer(0).wake(0).wake(0).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
@@ -362,8 +364,8 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a gets an answer
           held until 8930ms
     "#]]);
-    // If a claim is released while its grant is pending, it waits for the grant's outcome. Otherwise the grant might be
-    // executed after the revocation.
+    // If a claim is released while its grant is pending, it waits for the grant's outcome before it revokes the lease.
+    // Otherwise the grant might be executed after the revocation.
     let mut harness = Harness::new();
     harness.start(claim(None, 1)).release(0).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
         > a starts
@@ -752,7 +754,7 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
 }
 
 #[test]
-fn a_contender_wins_once_its_key_is_the_oldest_and_holds_the_new_value() {
+fn a_contender_wins_once_its_key_is_first_in_the_queue_and_has_the_new_value() {
     let (mut harness, lease) = (Harness::new(), LeaseId(7));
     harness.change(Operation::Grant { lease, ttl: TTL }).change(Operation::put_with_lease(b"e/7", b"old", lease));
     let (mut contender, mut out) = (Contender::new("e".into(), "new".into(), lease), Vec::new());
@@ -764,7 +766,7 @@ fn a_contender_wins_once_its_key_is_the_oldest_and_holds_the_new_value() {
         contender.step(harness.now, RecipeInput::Outcome { request, outcome }, &mut out);
         states.push(contender.state().clone());
     }
-    // The contender adopts its key, reads the queue, and replaces the value.
+    // The contender adopts the existing key of its lease, reads the queue, and replaces the key's value.
     let won = ContenderState::Won(Fence { key: "e/7".into(), token: Revision(2) });
     assert_eq!(states, [ContenderState::Queued, ContenderState::Queued, won]);
     assert_eq!((harness.store.get(b"e/7").unwrap().0, contender.deadline()), (&b"new"[..], None));

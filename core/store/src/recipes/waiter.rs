@@ -2,17 +2,17 @@
 //!
 //! Each participant attaches a key `NAME/<lease id in hexadecimal>` to its lease. The keys with the lowest create
 //! revisions hold the permits. A lock or an election has one permit. This is the layout of etcd's own locks and
-//! elections.
+//! elections. A participant belongs to a *claim*, the state machine that acquires, holds and releases a permit.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
 //! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until no
 //! such key is ahead of it.
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
-//! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
-//! the queue. A deletion does not prove that it is this participant's turn: the other participant may just have stopped
-//! waiting, and this participant's key may have been deleted too. So after each deletion the queue is read again,
-//! linearizably. A participant that holds the lock watches only for the deletion of its own key.
+//! exist, the participant cannot hold a permit. So a release wakes at most N waiters; the release of a lock wakes only
+//! the next waiter. A deletion does not prove that it is this participant's turn: the deleted key may belong to a
+//! waiter that gave up, and this participant's key may have been deleted too. So after each deletion the queue is read
+//! again, linearizably. A participant that holds a permit watches only for the deletion of its own key.
 
 use super::{
     Report,
@@ -43,9 +43,9 @@ const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
 /// The lock, election or semaphore that a claim takes part in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// The participants' keys start with this and a slash.
+    /// The participants' keys start with this name and a slash.
     pub name: Bytes,
-    /// The value of the claim's key. A leader uses it to announce itself.
+    /// The value of the claim's key. The winner of an election uses the value to announce itself.
     pub value: Bytes,
     /// The number of claims that may be held at a time, from 1 to [`PERMITS_MAX`].
     pub permits: u32,
@@ -121,7 +121,7 @@ pub(super) struct Waiter {
     pending: (RequestKind, Bytes),
     own_key: Option<OwnKey>,
     watcher: Watcher,
-    /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
+    /// The keys that are watched for deletion: those just ahead, or this participant's key once it holds a permit.
     watched_keys: Vec<Bytes>,
     /// Whether a key ahead in the queue had a different number of permits.
     has_permit_conflict: bool,
@@ -136,14 +136,14 @@ pub(super) struct Waiter {
 struct OwnKey {
     fence: Fence,
     value: Bytes,
-    /// The revision of its last write.
+    /// The revision of the key's last write.
     modified: Revision,
     is_holder: bool,
     /// The queue may have changed since it was read.
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
-    /// A new value that was refused, and the reason. They are kept while an earlier attempt to write that value may
+    /// A new value that was refused, and the reason. Both are kept while an earlier attempt to write that value may
     /// still take effect.
     refused_write: Option<(Bytes, Refusal)>,
 }
@@ -166,7 +166,7 @@ enum RequestKind {
     Enter,
     /// Read the queue.
     Read,
-    /// Replace the value of the key.
+    /// Replace the value of the key. etcd's elections call this "proclaim".
     Proclaim,
 }
 
@@ -207,8 +207,8 @@ impl Waiter {
         self.next_request().is_none()
     }
 
-    /// Sets a new value for the key. It is written once the participant holds a permit. An etcd-compatible participant
-    /// writes it even while it waits.
+    /// Sets a new value for the key. The value is written once the participant holds a permit. An etcd-compatible
+    /// participant writes the value even while waiting.
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
         if let Some(own_key) = &mut self.own_key {
@@ -334,7 +334,7 @@ impl Waiter {
         };
         match (kind, &outcomes[..], &mut self.own_key) {
             (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
-                return self.read_queue(context, revision, queue);
+                return self.process_queue(context, revision, queue);
             }
             (
                 RequestKind::Enter,
@@ -342,7 +342,7 @@ impl Waiter {
                 own_key,
             ) => {
                 *own_key = queue.first().map(|newest| OwnKey::new(&newest, value));
-                return self.read_queue(context, revision, queue);
+                return self.process_queue(context, revision, queue);
             }
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
                 (own_key.value, own_key.modified, own_key.has_unknown_write) = (value, revision, false);
@@ -405,7 +405,7 @@ impl Waiter {
 
     /// Processes a read of the queue at `revision`. `queue` lists this participant's key and then the keys ahead of
     /// that key, newest first.
-    fn read_queue(
+    fn process_queue(
         &mut self,
         context: &mut StepContext,
         revision: Revision,
@@ -422,7 +422,7 @@ impl Waiter {
         }
         let has_permit_conflict = pairs_to_check().any(|pair| self.target.conflicting_permits(pair.key).is_some());
         if has_permit_conflict && queue.more && !self.has_permit_conflict {
-            // `is_stale` stays set, so the queue is read again, this time up to its oldest key.
+            // `is_stale` stays set, so the queue is read again, this time as far back as its oldest key.
             self.has_permit_conflict = true;
             return Ok(());
         }

@@ -1,10 +1,10 @@
-//! Changes of keys, as watches and reads of the history return them.
+//! Changes of keys, in the form in which they are returned by watches and by reads of the history.
 //!
 //! ```text
 //! page    change*  cursor u64  oldest u64  now u64
 //! change  event  time u64  author  value length u32  previous length u32  compacted u8
 //! ```
-//! A cursor of 0 stands for none.
+//! A cursor of 0 means that the page has no cursor.
 
 use super::Pair;
 use crate::{
@@ -49,8 +49,9 @@ pub struct StampedEvent<'a> {
     /// The full length of the value, before it was cut to the query's `value_bytes`.
     pub value_len: u32,
     pub previous_len: u32,
-    /// Whether the change is compacted. If so, its previous entry is unknown. Such a change is returned only for a
-    /// query of a single key, with `newest_first` and without a lowest revision. It is then the last change returned.
+    /// Whether the change lies before the compacted revision. If so, the entry that it replaced is unknown. Such a
+    /// change is returned only if the query names a single key, sets `newest_first`, and has no lowest revision. The
+    /// change is then the last one returned.
     pub is_compacted: bool,
 }
 
@@ -62,8 +63,8 @@ pub struct ChangePage<'a> {
     pub cursor: Option<u64>,
     /// The oldest revision that is not compacted.
     pub oldest: Revision,
-    /// The time of the last batch. No later change has an earlier time. Unknown if the cluster does not record
-    /// times of day yet.
+    /// The time of day of the last applied batch. No future change will have an earlier time. This is
+    /// [`UnixTime::UNKNOWN`] if the cluster does not record times of day yet.
     pub now: UnixTime,
 }
 

@@ -1,4 +1,4 @@
-//! Leases with their owners and keys.
+//! The reply to a request that lists leases or locks: a page of leases, each with a key and with who granted it.
 
 use super::Pair;
 use crate::{
@@ -22,8 +22,8 @@ pub struct LeaseRow<'a> {
     pub ttl: Span,
     /// The time until the lease ends, measured from the log time of the last batch.
     pub left: Span,
-    /// How many keys the lease has. It is 0 in a list of locks, because the reader of that list may have no right to
-    /// read the lease's other keys.
+    /// How many keys the lease has. The count is 0 in a list of locks, because the reader of that list might not be
+    /// allowed to read the lease's other keys.
     pub key_count: u64,
     /// Who has granted the lease, and when.
     pub granted: Stamp<'a>,

@@ -4,22 +4,23 @@ use crate::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
+/// One page of a plan. A plan has one step for each key that the undo would have to change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlanPage<'a> {
     /// May be empty even if more pages follow.
     pub steps: List<'a, Step<'a>>,
-    /// The key at which to continue.
+    /// The key at which the next page begins. `None` on the last page.
     pub next: Option<&'a [u8]>,
 }
 
-/// The part of an entry that a write can restore.
+/// The part of a key's state that a write can restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Content<'a> {
     pub value: &'a [u8],
     pub lease: LeaseId,
 }
 
-/// A key whose state differs from the wanted one.
+/// The plan for one key whose current state differs from the state that it should have after the undo.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Step<'a> {
     pub key: &'a [u8],
@@ -38,9 +39,13 @@ pub struct Step<'a> {
 pub enum Action {
     Restore,
     Delete,
+    /// The key has changed again after the changes to undo.
     Conflict,
+    /// The key has or had a lease, and the undo does not include such keys.
     Leased,
+    /// The lease that the restored key would need no longer exists.
     LeaseEnded,
+    /// The key belongs to a lock, an election or a semaphore.
     Lock,
     TooLarge,
 }

@@ -17,7 +17,7 @@ pub enum Keys<'a> {
 impl<'a> Keys<'a> {
     pub const ALL: Keys<'static> = Keys::From(b"");
 
-    /// The keys under `prefix`, starting at `from`. `end` is the buffer for the upper bound.
+    /// The keys under `prefix`, starting at `from`. The computed upper bound is stored in the buffer `end`.
     pub fn with_prefix(prefix: &'a [u8], from: &'a [u8], end: &'a mut Vec<u8>) -> Self {
         end.clear();
         end.extend_from_slice(prefix);
@@ -163,9 +163,9 @@ pub struct Range<'a> {
     pub modified: (Revision, Revision),
     /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
-    /// Set if the range continues a paginated read at revision `at`. A read-only request then succeeds even if `at` is
-    /// compacted, as long as that history is still in memory. With `Some(n)`, the read also sees the first `n` changes
-    /// of revision `at + 1`. So it can return the state in the middle of a transaction.
+    /// `Some(n)` if the range continues a paginated read at revision `at`. A read-only request then succeeds even if
+    /// `at` is compacted, as long as that history is still in memory. The read also sees the first `n` changes of
+    /// revision `at + 1`, so with `n > 0` it can return the state in the middle of a transaction.
     pub continuation: Option<u64>,
 }
 
@@ -215,7 +215,7 @@ pub enum PutLease {
     Keep,
 }
 
-/// The flags of a range. They say which optional fields follow, except `KEYS` and `COUNT`, which encode the [`Part`].
+/// The flags of a range. `KEYS` and `COUNT` encode the [`Part`]. The other flags say which optional fields follow.
 mod range_flags {
     pub const AT: u8 = 1;
     pub const LIMIT: u8 = 2;

@@ -1,7 +1,8 @@
 //! A read of the history: the changes of some keys with their times and authors, page by page.
 //!
+//! A query is encoded as these fields:
 //! ```text
-//! query   keys  first u64  last u64  cursor u64  limit u32  value bytes u32  newest first u8  previous u8
+//! keys | first u64 | last u64 | cursor u64 | limit u32 | value_bytes u32 | newest_first u8 | previous u8
 //! ```
 //! A cursor of 0 stands for none.
 
@@ -10,7 +11,8 @@ use crate::codec::{Codec, Cursor, push_words};
 use alloc::vec::Vec;
 use iosdb_core::Revision;
 
-/// The reason for refusing a request that members of older versions could not execute.
+/// The reason for refusing a request that needs feature level 4 (`INSIGHT_LEVEL`), because members of older versions
+/// could not execute it.
 pub const NEEDS_INSIGHT_LEVEL: &str =
     "this request needs level 4: install this version on all members, then run `ios cluster upgrade`";
 
@@ -21,7 +23,7 @@ pub struct ChangeQuery<'a> {
     /// The lowest revision. The read fails if that revision is compacted. With 0, the read includes the oldest retained
     /// change.
     pub first: Revision,
-    /// The highest revision, which may lie in the future.
+    /// The highest revision. It may be above the current revision.
     pub last: Revision,
     pub newest_first: bool,
     /// Where to continue: the cursor that was returned with the previous page. A cursor is valid at every member.
@@ -30,7 +32,7 @@ pub struct ChangeQuery<'a> {
     pub limit: u32,
     /// Values are cut to this length.
     pub value_bytes: u32,
-    /// With each change, also return the entry as it was before.
+    /// With each change, also return the key's entry as it was before that change.
     pub previous: bool,
 }
 

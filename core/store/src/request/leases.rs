@@ -14,6 +14,7 @@ pub struct LeaseQuery<'a> {
     pub from: LeaseCursor<'a>,
 }
 
+/// The position at which a page starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaseCursor<'a> {
     pub lease: LeaseId,

@@ -22,9 +22,9 @@ use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. For etcd clients, a
-/// setting limits each list of a transaction, by default to 128 items.
+/// setting also limits each of a transaction's lists (its conditions and its two branches), by default to 128 items.
 pub const OPERATIONS_MAX: usize = 1 << 15;
-/// The highest revision that [`Operation::RaiseRevision`] accepts. So many revisions remain above it that a store never
+/// The highest revision that [`Operation::RaiseRevision`] accepts. It leaves enough higher revisions that a store never
 /// runs out of them.
 pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
@@ -41,7 +41,7 @@ pub enum BadRequest {
     TooManyOperations,
     /// Transactions are nested deeper than [`DEPTH_MAX`].
     TooDeep,
-    /// The request has several operations, but the one with this name must be alone in its request.
+    /// The request has several operations, but the named operation must be the only one in its request.
     NotAlone(&'static str),
     /// The request would raise the revision above [`RAISED_REVISION_MAX`].
     RevisionTooHigh,
@@ -139,8 +139,8 @@ pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
     Ok(if writes { Access::Write } else { Access::Read })
 }
 
-/// Checks a list of operations that is nested `depth` deep. Returns their number, including nested operations and
-/// conditions.
+/// Checks a list of operations that is nested `depth` deep. Returns the number of operations, including nested
+/// operations and conditions.
 fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize, BadRequest> {
     let mut count = 0;
     for operation in operations {

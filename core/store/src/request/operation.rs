@@ -29,8 +29,8 @@
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
-//! Keys, values and lists are encoded as a length (u32) and that many bytes. Integers are little-endian. `flags` say
-//! which optional fields follow.
+//! Tags are shown in hexadecimal. Keys, values and lists are encoded as a length (u32) and that many bytes. Integers
+//! are little-endian. `flags` say which optional fields follow.
 
 use super::{Compare, Keys, Part, Put, PutLease, Range, Target, arguments::flags, leases::LeaseQuery, undo::PlanQuery};
 use crate::{
@@ -55,7 +55,7 @@ pub enum Operation<'a> {
         /// Whether to return the deleted entries.
         previous: bool,
     },
-    /// Adds to a value that is a signed 64-bit decimal number. An absent key counts as 0.
+    /// Adds `by` to the key's value, which must be a signed 64-bit decimal number. An absent key counts as 0.
     Increment {
         key: &'a [u8],
         by: i64,
@@ -96,8 +96,8 @@ pub enum Operation<'a> {
     Leases {
         from: LeaseId,
     },
-    /// Measures the keys below a prefix, or their history. This operation must be sent as a read, so it never enters
-    /// the log.
+    /// Measures the size of the keys with a given prefix, or the size of their history. This operation must be sent as
+    /// a read, so it never enters the log.
     Sizes(crate::SizeQuery<'a>),
     /// Returns a page of leases with their owners.
     DescribeLeases(LeaseQuery<'a>),
@@ -115,9 +115,9 @@ pub enum Operation<'a> {
     /// Allows later operations in this request to change a key that the request has already changed. Each change
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
-    /// Lifts the [limits](crate::WorkLimits) on the keys that later operations in this request compare, delete, or
-    /// attach to a lease. Such a request may pause all other requests for seconds. Lifting the limits is opt-in, so
-    /// that the requests which were refused in an existing log are refused again when that log is replayed.
+    /// Lifts the [limits](crate::WorkLimits) on how many keys the later operations in this request may compare, delete,
+    /// or attach to a lease. Such a request may pause all other requests for seconds. A request must ask for this
+    /// explicitly, so that the replay of an existing log refuses the same requests as the first execution did.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
@@ -126,7 +126,8 @@ pub enum Operation<'a> {
     },
     /// Reads or changes users, roles or tokens. The revision does not change.
     Auth(AuthRequest<'a>),
-    /// Reads the stream of changes, or reports a backup. The revision does not change.
+    /// Reads the stream of changes for an archive, or tells the cluster how recent its latest backup is. The revision
+    /// does not change.
     Backup(BackupRequest),
     /// Returns a page of the history.
     Changes(ChangeQuery<'a>),
@@ -193,7 +194,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether the operation has a condition on [`Target::Changed`]. Its lists must be valid.
+    /// Whether the operation has a condition on [`Target::Changed`], at any depth. The operation's lists of compares
+    /// and of nested operations must be well-formed.
     pub(crate) fn compares_changes(self) -> bool {
         let Operation::If { compares, then, otherwise } = self else { return false };
         compares.items().any(|compare| matches!(compare.target, Target::Changed(_)))
@@ -228,7 +230,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// A key that the operation changes or reads, if there is one. For an interval, the bound with more bytes.
+    /// A key that the operation changes or reads, if there is one. For an interval of keys, this is the longer of the
+    /// two bounds.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest_bound()),

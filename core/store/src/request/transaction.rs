@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
 /// A condition that must hold for every key in an interval. If the interval has no keys, the condition is checked
-/// once, with version, revisions and lease all 0. A condition on the value fails for such an interval.
+/// once, as if for a key whose version, revisions and lease are all 0. A condition on the value then always fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compare<'a> {
     pub keys: Keys<'a>,
@@ -32,7 +32,7 @@ pub enum Target<'a> {
     Modified(Revision),
     Lease(LeaseId),
     /// Like `Modified`, but a deletion also counts as a change. If the condition names a single key and that key was
-    /// deleted, the revision of the deletion is compared. This holds until the deletion is compacted.
+    /// deleted, the revision of the deletion is compared, as long as compaction has not removed the deletion.
     Changed(Revision),
 }
 

@@ -1,4 +1,4 @@
-//! The read that plans an [undo](crate::undo).
+//! The read request that asks the store for the plan of an [undo](crate::undo).
 
 use super::Keys;
 use crate::codec::{Codec, Cursor, push_words};
@@ -25,7 +25,7 @@ impl Scope {
     }
 }
 
-/// A read of one page of a plan.
+/// A request for one page of an undo's plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlanQuery<'a> {
     pub keys: Keys<'a>,

@@ -1,13 +1,15 @@
-//! The table of authors. Entries, changes and leases refer to a row by its number.
+//! The table of authors. An author is the client that made a change or was granted a lease. Entries, changes and leases
+//! refer to a row of the table by its id.
 //!
 //! A row exists exactly while a current entry, a lease or a retained change refers to it, and a new row takes the
-//! lowest free number. So a snapshot needs only the numbers and names of the rows. A member that restores the snapshot
-//! counts the references again.
+//! lowest free id. So a snapshot needs only the ids and names of the rows. A member that restores the snapshot counts
+//! the references again.
 //!
-//! Clients choose their own names, so the table is bounded. Detailed rows, which include the program's name, may fill
-//! three quarters of the table. A tenant gets another detailed row only if the free rows in those three quarters
-//! outnumber the tenant's own rows. Otherwise the tenant gets one short row with just its user or address. So a client
-//! that invents many names can still be identified, and does not crowd out other clients.
+//! Clients choose their own program names, so the size of the table must be limited. *Detailed* rows, which include the
+//! program's name, may fill three quarters of the table. A tenant (a user, or the address of a client without a user)
+//! gets another detailed row only if the tenant has fewer rows than are still free in those three quarters. Otherwise
+//! the tenant gets one *short* row with just its user or address. So a client that invents many names can still be
+//! identified, and does not crowd out other clients.
 
 use super::table::Table;
 use crate::Author;
@@ -48,15 +50,18 @@ pub(super) struct Authors {
     ids: BTreeMap<Vec<u8>, AuthorId>,
     /// Indexed by the id minus [`FIRST_ROW`].
     references: Vec<References>,
-    /// The ids that have a slot in `references`, but no row.
+    /// The unused ids below [`Authors::next_new_id`].
     free: BTreeSet<AuthorId>,
     /// The rows without holders, ordered by their last change.
     idle: BTreeSet<(Revision, AuthorId)>,
     rows_by_tenant: Shares,
-    /// Removed rows, by id and last change, kept for compacted changes that are still in memory. Not replicated.
+    /// Rows that were removed from the table, by their id and the revision of their last change. They are kept while
+    /// compacted changes that refer to them are still in memory. Not replicated.
     retired: BTreeMap<(AuthorId, Revision), Vec<u8>>,
+    /// The keys of `retired`, ordered by the revision.
     retired_by_age: BTreeSet<(Revision, AuthorId)>,
-    /// The name that was looked up last, and its id if it has a row. Requests of one client often follow each other.
+    /// A cache of the name that was looked up last, with its id if it has a row. The cache helps because consecutive
+    /// requests often come from the same client.
     recent: (Vec<u8>, Option<AuthorId>),
 }
 
@@ -105,6 +110,7 @@ impl Authors {
         self.retired.get(&row).map_or_else(|| self.get(row.0), |name| author_of(name))
     }
 
+    /// Drops the retired rows that no change in memory refers to.
     #[inline]
     pub fn free_retired(&mut self, oldest_in_memory: Revision) {
         // Some changes of the revision just before `oldest_in_memory` may still be in memory.
@@ -120,7 +126,8 @@ impl Authors {
         id < FIRST_ROW || self.names.contains_key(&id)
     }
 
-    /// Finds or adds the row of an author. [`Authors::collect`] removes a new row if nothing refers to it by then.
+    /// Finds or adds the row of an author. A new row is removed again by the next [`Authors::collect`], unless
+    /// something refers to the row by then.
     #[inline]
     pub fn intern(&mut self, parts: [&[u8]; 3], rows_max: usize) -> AuthorId {
         match &self.recent {
@@ -142,8 +149,8 @@ impl Authors {
         *id
     }
 
-    /// Adds the name that [`Authors::find`] has just failed to find. If the tenant gets no more detailed rows, finds or
-    /// adds the short form of the name instead.
+    /// Adds the name that [`Authors::find`] has just failed to find and has left in `recent`. If the tenant may not
+    /// have another detailed row, finds or adds the tenant's short row instead.
     #[cold]
     fn add(&mut self, [address, user, _]: [&[u8]; 3], rows_max: usize) -> AuthorId {
         let rows_max = rows_max.min((1 << ID_BITS) - usize::from(FIRST_ROW));
@@ -175,23 +182,23 @@ impl Authors {
         self.names.set(id, Some(name));
     }
 
-    /// Adds `added` to a row's count of holders. `change` is the revision of a change that refers to the row, or 0 if
-    /// there is no such change.
+    /// Changes a row's count of holders by `holders_delta`. `change` is the revision of a change that refers to the
+    /// row, or 0 if there is no such change.
     #[inline]
-    pub fn count(&mut self, id: AuthorId, added: i64, change: Revision) {
+    pub fn count(&mut self, id: AuthorId, holders_delta: i64, change: Revision) {
         let Some(index) = id.checked_sub(FIRST_ROW) else { return };
         let References { holders, last_change } = &mut self.references[usize::from(index)];
         if *holders == 0 {
             self.idle.remove(&(*last_change, id));
         }
-        *holders = holders.checked_add_signed(added).expect("each holder was counted");
+        *holders = holders.checked_add_signed(holders_delta).expect("each holder was counted");
         *last_change = change.max(*last_change);
         if *holders == 0 {
             self.idle.insert((*last_change, id));
         }
     }
 
-    /// Removes the rows that nothing refers to. Changes before the revision `compacted` do not count.
+    /// Removes the rows that nothing refers to. References from changes before `compacted` are ignored.
     #[inline]
     pub fn collect(&mut self, compacted: Revision) {
         while let Some(&(last_change, id)) = self.idle.first()

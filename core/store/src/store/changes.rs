@@ -1,4 +1,5 @@
-//! Reads of the history, by key and by time. They see only retained changes, so all members give the same answers.
+//! Reads of the history, by key and by time. These reads see only retained changes, which are those that no compaction
+//! has removed. So all members give the same answers.
 
 use super::{Entry, Store, history::Position, key::Key, stamps::PackedStamp};
 use crate::{
@@ -21,8 +22,8 @@ impl Store {
         self.work_limits.scanned_changes.saturating_mul(10)
     }
 
-    /// Writes one page of changes. A cursor is the history position of the boundary between visited and unvisited
-    /// changes, plus one. The offset is needed because 0 encodes "no cursor".
+    /// Writes one page of changes. The page's cursor marks the boundary between visited and unvisited changes. The
+    /// cursor is the history position of that boundary plus one, because 0 encodes "no cursor".
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
         let boundary = match (query.newest_first, query.keys) {
@@ -55,7 +56,8 @@ impl Store {
         })
     }
 
-    /// Adds the selected changes at `positions`. Returns the position at which the next page starts, if any.
+    /// Visits the changes at `positions`, and adds those that match the query's keys to the page. Returns the position
+    /// at which the next page starts, if there is a next page.
     fn fill(&self, page: &mut Page<'_>, positions: impl Iterator<Item = u64>) -> Option<u64> {
         let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
         for (visited, position) in positions.map(Position).enumerate() {
@@ -70,8 +72,9 @@ impl Store {
         None
     }
 
-    /// Follows the links of one key backwards, so the changes of other keys cost nothing. Returns the end of the
-    /// range of positions that the next page has yet to visit.
+    /// Fills the page with the changes of one key, newest first. Each change links to the previous change of its key,
+    /// so the changes of other keys cost nothing. If there is a next page, returns the end of the range of positions
+    /// that are still unvisited.
     fn fill_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
         let (history, current) = (&self.history, self.entries.get(key));
         let latest = current.map(|entry| entry.change).or_else(|| history.deletion_of(&Key::new(key)))?;
@@ -81,8 +84,8 @@ impl Store {
         if let Some(position) = self.fill(page, chain.take_while(|position| positions.contains(position))) {
             return Some(position + 1);
         }
-        // All retained changes are visited. The last item is the entry that the key had before those changes. The write
-        // of that entry has been compacted.
+        // All retained changes of the key have been visited. The last item to report is the entry that the key had
+        // before those changes, although the change that wrote this entry has been compacted.
         let oldest = history.earliest_from(history.first(), latest).and_then(|position| history.get(position));
         let is_selected = |entry: &&Entry| {
             let is_unread = page.query.cursor.is_none_or(|cursor| entry.change.0 < cursor.saturating_sub(1));
@@ -116,7 +119,7 @@ impl Store {
         true
     }
 
-    /// The highest revision whose state was current at `time`. Fails if that state is compacted, or might be.
+    /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be.
     pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
         let (history, now, (first_time, first_revision)) = (&self.history, self.stamps.now, self.stamps.since);
         let oldest = if history.compacted() > first_revision {

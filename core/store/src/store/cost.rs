@@ -4,20 +4,23 @@ use super::Store;
 use crate::{Keys, List, Operation, Order};
 use iosdb_core::{CallerRef, Revision, Span, Time, rights::Action};
 
-/// Estimated time per key, with a margin for slow machines and for members that execute the batch one after another.
+/// The estimated times to delete one key and to visit one key. Both include a margin for slow machines, and for the
+/// case that members execute the batch one after another instead of at the same time.
 const DELETION_TIME: Span = Span(8_000);
 const VISIT_TIME: Span = Span(500);
 
 /// Limits how many keys an estimate may visit. The execution of a request has the same limit.
 struct Budget {
     keys_left: usize,
-    /// The extra visits that the first [`Operation::AllowLarge`] grants.
+    /// The number of extra keys that the request may visit after its first [`Operation::AllowLarge`].
     large_visits: usize,
 }
 
 impl Store {
+    /// An estimate of how long it takes to delete the keys of the leases that have expired by `log_time`. Only the
+    /// largest lease counts, because the limit `expired_keys` bounds the work for the other leases.
     pub(super) fn expiry_time(&self, log_time: Time) -> Span {
-        let keys = self.leases.expired_sizes(log_time).take(self.work_limits.expired_keys).max().unwrap_or(0);
+        let keys = self.leases.key_counts_of_expired(log_time).take(self.work_limits.expired_keys).max().unwrap_or(0);
         DELETION_TIME.times(keys as u64)
     }
 
@@ -69,15 +72,15 @@ impl Store {
         time
     }
 
-    /// An upper bound on the visits of a read that scans changes or leases. The number of keys does not limit them,
-    /// because even a store without keys may have many changes and leases. Reads need an estimate because a client may
-    /// send one as a write, and then every member executes it.
+    /// An upper bound on the number of items that a read visits when it scans changes or leases. The number of keys is
+    /// not such a bound, because even a store without keys may have many changes and leases. Reads need an estimate
+    /// because a client may submit a read as a write, and then every member executes the read.
     pub(super) fn scan_visits(&self, operation: Operation<'_>) -> Option<usize> {
         let changes = || (self.history.end().0 - self.history.first_at(Revision(0)).0) as usize;
         let page = |items: usize| items.min(self.work_limits.range_keys);
         match operation {
             Operation::Changes(_) => Some(changes().min(self.page_visits())),
-            // Planning an undo walks through the changes of each key. It also passes the deletions that are compacted
+            // Planning an undo walks through the changes of each key. It also visits the deletions that are compacted
             // but still in memory.
             Operation::PlanUndo(_) => Some(page(self.len()) + changes()),
             Operation::DescribeLeases(_) => Some(page(self.len() + self.leases.count())),
@@ -87,6 +90,8 @@ impl Store {
         }
     }
 
+    /// Counts the keys in `keys`, up to `limit` and up to the remaining budget, and charges them to `budget`. A single
+    /// key counts as zero.
     fn count(&self, keys: Keys<'_>, limit: u32, budget: &mut Budget) -> u64 {
         if let Keys::One(_) = keys {
             return 0;

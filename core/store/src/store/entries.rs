@@ -1,10 +1,10 @@
 //! The store's entries: an ordered map, and a hash table of hints that finds most keys faster.
 //!
 //! Most of the cost of a put is the search for its key in the ordered map. So entries are stored in a separate
-//! array, the map holds each entry's slot, and the *hints* record the slot where a key was last seen. Every slot stores
-//! its key, so a stale hint is detected, and the search falls back to the ordered map. Hints therefore affect only
-//! speed. Stale hints are never cleaned up, and some keys may have no hint. Whatever the keys are, a search costs at
-//! most one look at a bucket of hints and one search in the map.
+//! array. The map holds each entry's *slot*, which is its index in that array. The *hints* record the slot where a key
+//! was last seen. Every slot stores its key, so a stale hint is detected, and the search falls back to the ordered map.
+//! Hints therefore affect only speed. Stale hints are never cleaned up, and some keys may have no hint. Even in the
+//! worst case, a search costs only one look at a bucket of hints and one search in the map.
 
 use super::{Entry, key::Key};
 use crate::Keys;
@@ -15,11 +15,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots in one allocation. When the array grows, at most this many entries move.
 const CHUNK_SIZE: usize = 1 << 10;
-/// Number of hints in one bucket. A bucket fills half a cache line. On average, at most half this many keys share a
-/// bucket, so a key's hint is rarely pushed out by the hints of other keys.
+/// Number of hints in one bucket. A bucket fills half a cache line. On average, a bucket is at most half full,
+/// so a key's hint is rarely pushed out by the hints of other keys.
 const BUCKET_SIZE: usize = 4;
-/// The table has no buckets until the keys would fill half of this many buckets. With fewer keys, the map alone is just
-/// as fast. The first table has `2 * BUCKETS_MIN` buckets.
+/// The table of hints is created when the number of keys exceeds `BUCKETS_MIN * BUCKET_SIZE / 2`. With fewer keys, the
+/// map alone is just as fast. The table starts with `2 * BUCKETS_MIN` buckets.
 const BUCKETS_MIN: usize = 16;
 /// Maximum number of buckets. If there are more keys than the buckets can hold, the hints cover the frequently written
 /// keys.

@@ -30,7 +30,8 @@ impl Store {
             } else if out.len() - revision_start >= bytes_max.max(self.work_limits.reply_bytes) {
                 if revision_start > start {
                     // Leave this revision to the next message. A partial revision never shares a message with other
-                    // revisions, so that the client need not parse the message to separate them.
+                    // revisions, so that the client need not parse the message to find where the partial revision
+                    // begins.
                     out.truncate(revision_start);
                     return revision.into();
                 }

@@ -26,7 +26,7 @@ struct Execution<'a> {
     operation_count: u32,
     /// Whether [`Operation::AllowRewrites`] has been executed, so that a key may change more than once.
     may_rewrite: bool,
-    /// Whether [`Operation::AllowLarge`] has been executed.
+    /// Whether [`Operation::AllowLarge`] has been executed, which lifts the limits on the work of this request.
     is_large: bool,
 }
 
@@ -272,7 +272,7 @@ impl Store {
         Ok(())
     }
 
-    /// Rolls back all changes from this position on.
+    /// Rolls back all changes that the history has recorded since `start`.
     fn undo(&mut self, start: Position) {
         while self.history.end() != start {
             let change = self.history.pop();
@@ -292,7 +292,7 @@ impl Store {
         Some(())
     }
 
-    /// Executes an auth request. If the cluster's level does not support users yet, the request is refused as
+    /// Executes an auth request. If the cluster's feature level does not support users yet, the request is refused as
     /// malformed. An older version of Ios, which cannot decode the request, gives the same reply.
     fn manage_users(
         &mut self,
@@ -336,7 +336,7 @@ impl Store {
         Ok(())
     }
 
-    /// A new lease id. It is derived from the log position of the grant. A restored cluster uses a counter instead.
+    /// A new lease id, derived from the log position of the grant. A restored cluster takes ids from a counter instead.
     /// Ids that clients have chosen explicitly are skipped.
     fn new_lease(&mut self, at: &ApplyContext) -> LeaseId {
         if self.leases.id_counter > 0 {

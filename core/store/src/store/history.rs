@@ -26,8 +26,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const CHUNK_SIZE: u64 = 1 << 7;
 /// Maximum number of retained changes, so that the distance between any two changes in memory fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
-/// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
-/// This number is part of the replicated behaviour, because it decides when the history is compacted.
+/// Bytes charged for each change, in addition to its key and the replaced value. This is close to the real overhead.
+/// All members must use the same number, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
 /// Maximum number of changes that are freed at once. That takes about a millisecond.
 const FREED_CHANGES_MAX: u64 = 2048;
@@ -46,8 +46,8 @@ impl Position {
     }
 }
 
-/// The state that a read sees. It includes a change if the change's revision is at most `revision`, or if its position
-/// is before `until`.
+/// The state of the store that a read sees, as in MVCC (unrelated to the views of the consensus protocol). That state
+/// includes a change if the change's revision is at most `revision`, or if the change's position is before `until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadView {
     pub revision: Revision,
@@ -79,6 +79,7 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// The approximate memory use of this change, in bytes.
     fn weight(&self) -> u64 {
         let before = self.before.as_ref().map_or(0, |entry| entry.value.len());
         CHANGE_BYTES + (self.key.as_slice().len() + before) as u64
@@ -103,7 +104,7 @@ struct Links {
 }
 
 /// A run of consecutive changes. The links are stored separately, because each write updates the links of an earlier
-/// change. The links of many keys' latest changes fit into the CPU cache; the changes themselves would not.
+/// change. Links are small, so those of many keys fit into the CPU cache, whereas whole changes would not.
 #[derive(Clone, Debug)]
 struct Chunk {
     /// `None` marks a freed change.
@@ -117,8 +118,8 @@ struct Chunk {
 
 /// The changes in memory. A change is called retained until it is compacted. Invariants:
 ///
-/// - Changes `first..end` are retained, at revisions from `compacted` on.
-/// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights (approximate memory use).
+/// - The changes at positions `first..end` are retained. Their revisions are `compacted` or later.
+/// - `fingerprint` is the sum of their hashes, and `bytes` is the sum of their weights (approximate memory use).
 /// - Changes `freed_until..first` are compacted and still in memory. `compacted_bytes` is the sum of their weights.
 /// - `deleted_keys` holds the deleted keys that have a change in memory, each with the position of its deletion.
 #[derive(Clone, Debug)]
@@ -135,12 +136,12 @@ pub(super) struct History {
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
     unwritten: Range<u64>,
-    /// The prefix of `unwritten` that has since been compacted and freed. Those changes are moved here, so that a slow
-    /// snapshot does not keep later changes from being freed.
+    /// The changes at the start of `unwritten` that were compacted and freed after the snapshot began. They are moved
+    /// here from their chunks, so that a slow snapshot does not keep later changes from being freed.
     saved: VecDeque<Change>,
     /// Changes before this position have been freed.
     freed_until: u64,
-    /// All changes from this revision on are in memory. It is never above `compacted`.
+    /// All changes from this revision on are in memory. This revision is never above `compacted`.
     oldest_in_memory: Revision,
     compacted_bytes: u64,
 }
@@ -235,8 +236,8 @@ impl History {
         self.search(self.freed_until, |change| change.revision < revision)
     }
 
-    /// The position of the first retained change for which `is_before` is false. It must also be false for all later
-    /// changes.
+    /// The position of the first retained change for which `is_before` is false. `is_before` must also be false for
+    /// all later changes.
     pub fn partition_point(&self, is_before: impl Fn(&Change) -> bool) -> Position {
         self.search(self.first, is_before)
     }
@@ -276,7 +277,7 @@ impl History {
     }
 
     /// Prefetches the memory that the next change of a key will access. `latest` is the key's latest change. The result
-    /// only serves to keep the compiler from removing the read.
+    /// serves only to keep the compiler from removing the read.
     pub fn prefetch(&self, latest: Position) -> u32 {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
@@ -390,12 +391,14 @@ impl History {
         change
     }
 
-    /// The first change of a key that `view` does not include, if there is one. `latest` is the key's latest change.
+    /// Among the changes of a key, the first one that `view` does not include, if there is one. `latest` is the key's
+    /// latest change.
     pub fn first_after(&self, view: ReadView, latest: Position) -> Option<&Change> {
         self.first_excluded(view, latest).map(|(_, change)| change)
     }
 
-    /// The last change of a key that `view` includes, if it is retained.
+    /// Among the changes of a key, the last one that `view` includes, if that change is retained. `latest` is the key's
+    /// latest change.
     pub fn last_in(&self, view: ReadView, latest: Position) -> Option<&Change> {
         self.get(self.first_excluded(view, latest).map_or(Some(latest), |(position, _)| self.previous(position))?)
     }
@@ -415,7 +418,7 @@ impl History {
         }
     }
 
-    /// The state of the key after the given change, which is in memory.
+    /// The state of the key after the given change, which must be in memory.
     pub fn state_after(&self, position: Position, change: &Change) -> StateAfter<'_> {
         let next = self.links(position).next;
         match self.in_memory(Position(position.0 + u64::from(next))).map(|next| &next.before) {
@@ -491,6 +494,7 @@ impl History {
         self.first += count;
     }
 
+    /// Whether the compacted changes in memory take more than `bytes_max` bytes, so that [`History::free`] has work.
     pub fn can_free(&self, bytes_max: u64) -> bool {
         self.compacted_bytes > bytes_max
     }

@@ -2,8 +2,8 @@
 //! its key.
 //!
 //! Each key has a head of fixed size in the tree node itself, so the search needs no further memory access, and two
-//! heads are compared as three numbers. A key of up to 23 bytes fits into its head. A longer key has a head and a full
-//! copy on the heap, even a temporary key for a lookup. The full copies are compared only if the heads are equal.
+//! heads are compared as three numbers. A key of up to 23 bytes fits into its head. A longer key also has a full copy
+//! on the heap, even if the key is created only for a lookup. The full copies are compared only if the heads are equal.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{cmp::Ordering, fmt};

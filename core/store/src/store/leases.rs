@@ -1,8 +1,8 @@
-//! Leases: each is a time to live for the keys attached to it.
+//! Leases. A lease has a time to live (TTL). When the lease ends, the keys attached to it are deleted.
 //!
-//! All times are log time. So replicas agree on when a lease ends, and leader elections do not count against a TTL. A
-//! pause of the leader advances log time by only one bounded step. So the leases do not all expire at once when the
-//! leader resumes.
+//! All times are log time, which advances only by log entries. So replicas agree on when a lease ends, and leader
+//! elections do not count against a TTL. However long the leader is paused, log time then advances by only a bounded
+//! step. So the leases do not all expire at once when the leader resumes.
 
 use super::key::Key;
 use crate::watch::deletion_bytes;
@@ -34,7 +34,8 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
-    /// Bytes of watch events that ending the lease will cause: all its keys are deleted at one revision.
+    /// The size of the watch events for the deletion of all these keys. When the lease ends, the keys are deleted at a
+    /// single revision.
     deletion_bytes: usize,
 }
 
@@ -111,11 +112,11 @@ impl Leases {
     }
 
     /// The number of keys of each lease that has expired by `log_time`, in order of expiry.
-    pub fn expired_sizes(&self, log_time: Time) -> impl Iterator<Item = usize> {
+    pub fn key_counts_of_expired(&self, log_time: Time) -> impl Iterator<Item = usize> {
         self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())
     }
 
-    /// Whether the lease has room for this key, or already holds it.
+    /// Whether the lease already holds this key, or can add it without its `deletion_bytes` exceeding `bytes_max`.
     pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
         lease.deletion_bytes + deletion_bytes(key) <= bytes_max || lease.keys.contains(&Key::new(key))
@@ -185,8 +186,8 @@ impl Leases {
         }
     }
 
-    /// Checks the keys, expiries and hash of the leases. `attached` has the lease and the key of every entry that
-    /// refers to a lease.
+    /// Checks the keys, expiries and hash of the leases. `attached` holds a pair (lease, key) for every key in the
+    /// store that is attached to a lease.
     pub fn audit(&self, attached: BTreeSet<(LeaseId, &Key)>, has_snapshot: bool) -> AuditResult {
         let leases = || self.leases.iter();
         let keys = leases().flat_map(|(id, lease)| lease.keys.iter().map(|key| (*id, key)));

@@ -1,5 +1,5 @@
-//! Lists leases, or the keys of locks, one page at a time. Both lists are read from the lease index, so keys without a
-//! lease cost nothing.
+//! Lists leases, or the keys of locks, one page at a time. Both lists are read from the map from leases to their keys,
+//! so keys without a lease are never visited.
 
 use super::{Store, key::Key};
 use crate::{
@@ -11,15 +11,15 @@ use alloc::vec::Vec;
 use iosdb_core::LeaseId;
 
 impl Store {
-    /// Writes one page. With a `lock_range`, the page has a row for each key in that range that takes part in a lock.
-    /// Without one, the page has a row for each lease, with the lease's first key.
+    /// Writes one page. If `query.locks` is a range, the page has a row for each key in that range that belongs to a
+    /// holder or waiter of a lock. Otherwise the page has a row for each lease, with the lease's first key.
     pub(super) fn describe_leases(&self, query: LeaseQuery<'_>, writer: &mut Writer<'_>) {
         let LeaseQuery { locks: lock_range, from: cursor } = query;
         // A bound of the range may be as long as a request, so it is copied once here, not for each lease.
         let range_start = Key::new(lock_range.map_or(b"", |range| range.first()));
         let resume_key = Key::new(cursor.key.max(range_start.as_slice()));
         // The scan visits pairs of a lease and one of its keys. A lease without a key in the range is visited once,
-        // with `None`, so that it counts against the limit on visits too.
+        // with `None`, so that it also counts against the limit on the work for one page.
         let visits = self.leases.all_ids_from(cursor.lease).flat_map(|lease| {
             let start_key = if lease == cursor.lease { &resume_key } else { &range_start };
             let mut keys = (self.leases.keys_from(lease, start_key).map(Key::as_slice))
@@ -49,7 +49,7 @@ impl Store {
     }
 
     fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64) -> LeaseRow<'s> {
-        // A lease that has expired keeps its keys until a batch ends it.
+        // A lease that has expired keeps its keys until a batch in the log removes the lease.
         let expiry = self.leases.expiry(lease, self.log_time);
         let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time))).unwrap_or_default();
         let pair = key.and_then(|key| Some(self.entries.get(key)?.pair(key)));

@@ -65,8 +65,8 @@ pub struct Limits {
     /// requests that add data are refused, except within a [reserve for locks](quota).
     pub quota_bytes: u64,
     /// How much compacted history stays in memory, for reads and watches that began before the compaction. Such a read
-    /// fails only if more than this many bytes were written and compacted since the read began. The cluster's
-    /// `history_bytes` caps this limit.
+    /// fails only if more than this many bytes were written and compacted since the read began. If the cluster's
+    /// setting `history_bytes` is lower, that setting applies instead.
     pub compacted_bytes_max: u64,
 }
 
@@ -121,7 +121,9 @@ pub struct Store {
     /// The alarms that operators have raised, at most [`ALARMS_MAX`].
     alarms: BTreeSet<Alarm>,
     users: users::Users,
+    /// The time of day and the author of changes.
     stamps: Stamps,
+    /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
 }
@@ -133,6 +135,7 @@ struct Entry {
     metadata: Metadata,
     /// The history position of the change that wrote this entry.
     change: Position,
+    /// When and by whom this entry was written.
     stamp: PackedStamp,
     /// Hash of the key and the whole entry.
     hash: u64,
@@ -146,6 +149,7 @@ impl Entry {
         Self { value, metadata, change, stamp, hash }
     }
 
+    /// Approximate memory use of this entry and its key, in bytes.
     fn weight(&self, key: &Key) -> u64 {
         let attachment_bytes = if self.metadata.lease == LeaseId::NONE { 0 } else { LEASE_ATTACHMENT_BYTES };
         ENTRY_OVERHEAD_BYTES + attachment_bytes + (key.as_slice().len() + self.value.len()) as u64
@@ -218,12 +222,12 @@ impl Store {
         self.limits.compacted_bytes_max.min(self.history_bytes)
     }
 
-    /// The number of extra keys that a large request may visit.
+    /// The number of extra keys that a request with [`Operation::AllowLarge`] may visit.
     fn large_visits(&self) -> usize {
         self.work_limits.key_passes.saturating_mul(self.len())
     }
 
-    // ---- Changes of single keys. The caller records them in the history.
+    // ---- Changes of single keys. These functions do not record the change in the history; their callers do.
 
     /// Adds an entry for a key that must be absent.
     fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
@@ -316,7 +320,7 @@ impl Service for Store {
         self.users.status
     }
 
-    /// A cluster that never had a user has no audit log.
+    /// Describes a request for the audit log. A cluster that never had a user has no audit log.
     #[inline]
     fn describe(&self, request: &[u8], reply: &[u8]) -> Option<alloc::string::String> {
         if self.users.status.revision > 0 { users::describe(request, reply) } else { None }
@@ -405,8 +409,8 @@ impl Service for Store {
 
     #[inline]
     fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        // `check_growth` evaluates the write's conditions, so its timing could leak values. Skip it for an unauthorized
-        // write, which is denied later anyway.
+        // `check_growth` evaluates the write's conditions, so its timing could leak values. That check is therefore
+        // skipped for an unauthorized write, which is denied later anyway.
         if self.bytes() <= self.limits.quota_bytes || self.authorize(caller, Action::Request(request)).is_err() {
             return Ok(());
         }

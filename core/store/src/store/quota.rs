@@ -5,8 +5,8 @@
 //! - those that cause no net growth of the state;
 //! - those that add at most [`SLACK_BYTES`] bytes, which is too little for a new key;
 //! - those that add leases, or short keys with a lease, as long as all such leases and keys fit into a separate
-//!   allowance, the reserve. The rest of the state does not count against the reserve. Otherwise, writes that were
-//!   admitted together and far exceed the quota would use up the room for locks.
+//!   allowance, the reserve. The rest of the state does not count against the reserve, because concurrent writes can
+//!   push the state far over the quota, and would then leave no room for locks.
 //!
 //! A request is checked against the state at admission, but may be executed on a different state. So the first two
 //! kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
@@ -24,8 +24,8 @@ const SLACK_BYTES: u64 = 64;
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling is above the quota by 25% or by this many bytes, whichever is more.
-/// The constant equals the size of a leader's queue.
+/// The ceiling is above the quota by 25% or by this many bytes, whichever is more. The constant equals the default
+/// size of a leader's queue of admitted requests.
 const HEADROOM_BYTES_MIN: u64 = 64 << 20;
 /// Only this many keys of a deletion are counted toward the space that it frees. This keeps the admission check fast.
 const DELETED_KEYS_MAX: usize = 128;
@@ -40,7 +40,7 @@ struct Growth {
 }
 
 impl Store {
-    /// Must be called only while the store is over its quota.
+    /// Refuses a request that would grow the state too much. Must be called only while the store is over its quota.
     pub(super) fn check_growth(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let quota = self.limits.quota_bytes;
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
@@ -62,18 +62,21 @@ impl Store {
         self.leases.bytes() + self.reserved_bytes
     }
 
-    /// Adds the effect of `operations` to `growth`. With `trusts_state`, counts only the branch that the current state
-    /// selects; otherwise counts both. `writer` limits the number of keys that conditions visit.
+    /// Adds the effect of `operations` to `growth`. Below the ceiling, only the branch of a transaction that the
+    /// current state selects is counted. Above the ceiling, both branches are counted. `writer` limits the number of
+    /// keys that the transaction's conditions may visit.
     fn estimate_growth(
         &self,
         operations: List<'_, Operation<'_>>,
-        trusts_state: bool,
+        is_below_ceiling: bool,
         growth: &mut Growth,
         writer: &mut Writer<'_>,
     ) {
         for operation in operations.items() {
-            if !trusts_state && let Operation::Put(Put { key, lease: PutLease::To(LeaseId::NONE), .. }) = operation {
-                // Detaching a key from its lease counts as growth. Otherwise the reserve could be refilled endlessly.
+            if !is_below_ceiling && let Operation::Put(Put { key, lease: PutLease::To(LeaseId::NONE), .. }) = operation
+            {
+                // Detaching a key from its lease counts as growth. Otherwise a client could grow the state endlessly,
+                // by creating keys in the reserve and then detaching them to make room for more.
                 growth.added_bytes += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
             }
             match operation {
@@ -91,10 +94,10 @@ impl Store {
                     growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let succeeded = self.all_hold(compares, writer).ok().filter(|_| trusts_state);
+                    let succeeded = self.all_hold(compares, writer).ok().filter(|_| is_below_ceiling);
                     for (branch, condition) in [(then, true), (otherwise, false)] {
                         if succeeded.is_none_or(|succeeded| succeeded == condition) {
-                            self.estimate_growth(branch, trusts_state, growth, writer);
+                            self.estimate_growth(branch, is_below_ceiling, growth, writer);
                         }
                     }
                 }
@@ -117,7 +120,7 @@ impl Store {
 }
 
 impl Entry {
-    /// The part of this entry's weight that counts against the reserve.
+    /// The bytes that this entry uses of the reserve: its whole size if it is short and has a lease, otherwise 0.
     pub(super) fn reserved_weight(&self, key: &Key) -> u64 {
         let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_BYTES_MAX;
         if self.metadata.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }

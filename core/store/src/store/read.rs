@@ -21,7 +21,7 @@ const CHANGES_PER_VISIT: u64 = 8;
 pub(super) enum Pagination {
     /// The result may be partial: the client then requests the next page.
     Allowed,
-    /// The result must be complete: the request writes, so the client cannot read a further page in the same state.
+    /// The result must be complete. The request also writes, so a later page could not be read from the same state.
     Forbidden,
 }
 
@@ -29,7 +29,7 @@ pub(super) enum Pagination {
 const SORTED_BYTES_PER_VISIT: usize = 1024;
 
 impl Store {
-    /// Evaluates a request that only reads.
+    /// Evaluates a read-only request.
     pub(super) fn read_all(
         &self,
         operations: List<'_, Operation<'_>>,
@@ -48,7 +48,7 @@ impl Store {
         Ok(())
     }
 
-    /// Evaluates one operation that only reads and is not a transaction.
+    /// Evaluates one read-only operation other than a transaction.
     pub(super) fn read(
         &self,
         operation: Operation<'_>,
@@ -120,10 +120,11 @@ impl Store {
         Ok(!is_empty || meets_condition(compare, &Metadata::default(), None))
     }
 
-    /// The state that a range reads.
+    /// The state of the store that `range` must see.
     fn view_of(&self, range: &Range<'_>, pagination: Pagination) -> Result<ReadView, ExecutionError> {
         let (history, compacted) = (&self.history, self.history.compacted());
-        // Members differ in how many compacted changes they still have in memory, so a write must not read those.
+        // Members differ in how many compacted changes they still have in memory. So a request that writes, which every
+        // member executes, must not read compacted changes.
         let oldest = if pagination == Pagination::Allowed { history.oldest_in_memory() } else { compacted };
         match (range.at, range.continuation) {
             (Revision(0), _) => Ok(ReadView::CURRENT),
@@ -167,7 +168,7 @@ impl Store {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
-            let is_taken = may_visit
+            let is_processed = may_visit
                 && match (entry, range.part) {
                     (None, _) => true,
                     (Some(_), Part::Count) => {
@@ -176,7 +177,7 @@ impl Store {
                     }
                     (Some(entry), part) => found.push(pair(key, entry, part)).is_ok(),
                 };
-            if !is_taken {
+            if !is_processed {
                 if !is_at_limit && pagination == Pagination::Forbidden {
                     return Err(ExecutionError::TooLarge);
                 }
@@ -186,8 +187,8 @@ impl Store {
         found.end(false, b"")
     }
 
-    /// Counts the keys in `view` without visiting them: counts the current keys, and undoes the changes since then.
-    /// Returns `None` if those changes are so many that visiting the keys is faster.
+    /// Counts the keys in `view` without visiting them. It takes the current count from the key index, and corrects it
+    /// for the changes after `view`. Returns `None` if there are so many such changes that visiting the keys is faster.
     fn count_by_index(&self, keys: Keys<'_>, view: ReadView) -> Option<u64> {
         let (history, mut count) = (&self.history, self.entries.count(keys, usize::MAX) as u64);
         if view.revision >= history.latest() {
@@ -218,7 +219,8 @@ impl Store {
         for (key, entry) in self.entries_at(range.keys, view) {
             let compared_bytes = match (range.order.by, entry) {
                 // All members must charge the same number of visits, but older versions do not charge for compared
-                // bytes. Enabled authentication implies that no member runs such a version, so bytes count only then.
+                // bytes. So bytes are charged only while authentication is enabled, because no member can run such an
+                // old version then.
                 _ if !self.users.status.is_enabled => 0,
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),
@@ -265,7 +267,8 @@ impl Store {
         // A read of the current state skips deleted keys.
         let reads_past = view.revision < history.latest();
         let mut deleted_keys = history.deleted_keys(Bound::Included(&from)).take_while(move |_| reads_past).peekable();
-        // Deletions that are compacted and irrelevant to the view are skipped, so that all members visit the same keys.
+        // Members differ in how many compacted deletions they still have in memory. So that all members visit the same
+        // keys, a compacted deletion is skipped unless it is newer than the view.
         let is_compacted = view.revision < history.compacted();
         let first_deletion = if is_compacted { history.first_at(view.revision.next()) } else { history.first() };
         let entry_in_view = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
@@ -318,7 +321,7 @@ fn meets_condition(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u
         Target::Version(version) => metadata.version.cmp(&version),
         Target::Created(revision) => metadata.created.cmp(&revision),
         Target::Modified(revision) | Target::Changed(revision) => metadata.modified.cmp(&revision),
-        // Clients of etcd may choose negative ids.
+        // Lease ids are compared as signed numbers, because clients of etcd may choose negative ids.
         Target::Lease(lease) => metadata.lease.0.cast_signed().cmp(&lease.0.cast_signed()),
     };
     match compare.relation {

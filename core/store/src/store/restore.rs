@@ -17,7 +17,7 @@ impl Store {
     /// [`RestoredLeases::Drop`], all leases count as expired. Returns the larger of the revision and the lease id
     /// counter.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
-        // A backup has no history, but its entries still hold history positions. New changes must not reuse them.
+        // A backup has no history, but its entries still hold history positions. New changes must get higher ones.
         let positions = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
         let next_position = positions.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
         let expiry_cutoff = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
@@ -37,7 +37,8 @@ impl Store {
         self.revision.0.max(self.leases.id_counter)
     }
 
-    /// Sets the revision and the lease id counter to `first`. Each lease gets a new id, and its time to live restarts.
+    /// Sets both the revision and the lease id counter to the value `first`. Each lease gets a new id, and its time to
+    /// live restarts.
     pub(super) fn restart_counters_at(&mut self, first: u64) {
         self.revision = Revision(first);
         self.history = History::new(self.history.end(), self.revision);

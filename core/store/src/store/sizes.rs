@@ -8,8 +8,8 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
 use iosdb_core::{Revision, service::word_bytes};
 
-/// The work for a page is counted in visits. A key costs two visits, plus its length divided by this number. So the
-/// limit on visits also bounds the length of the reply.
+/// The work for one page of results is counted in units called visits. A key costs two visits, plus one for every
+/// `KEY_BYTES_PER_VISIT` bytes of its length. So the limit on visits also bounds the length of the reply.
 const KEY_BYTES_PER_VISIT: usize = 32;
 
 /// A page that is being filled.
@@ -78,8 +78,8 @@ impl Store {
 }
 
 impl<'s> Tally<'s> {
-    /// Visits a key or a change. Returns false if the page has no room for it. The first key or change of a page always
-    /// fits.
+    /// Counts a key or a change in its row. Returns false if the page has no room for it. The first key or change of a
+    /// page always fits.
     fn add(&mut self, key: &'s [u8], value_bytes: usize) -> bool {
         let is_first = self.visits == 0;
         self.visits += 2 + key.len() / KEY_BYTES_PER_VISIT;
@@ -90,8 +90,8 @@ impl<'s> Tally<'s> {
         let Some(row) = self.row(name, is_prefix) else { return false };
         let bytes = (key.len() + value_bytes) as u64;
         (row.count, row.bytes) = (row.count + 1, row.bytes + bytes);
-        let is_large = self.largest.get(LARGEST_KEYS_MAX - 1).is_none_or(|last| last.bytes < bytes);
-        if is_large && !matches!(self.query.measure, Measure::History { .. }) {
+        let is_among_largest = self.largest.get(LARGEST_KEYS_MAX - 1).is_none_or(|last| last.bytes < bytes);
+        if is_among_largest && !matches!(self.query.measure, Measure::History { .. }) {
             let rank = self.largest.partition_point(|other| other.bytes >= bytes);
             self.largest.insert(rank, SizeRow { name: key, is_prefix: false, count: 1, bytes });
             self.largest.truncate(LARGEST_KEYS_MAX);
@@ -99,7 +99,8 @@ impl<'s> Tally<'s> {
         true
     }
 
-    /// The name of the row that counts a key, and whether that name is a prefix.
+    /// The name of the row in which a key is counted, and whether that name is a prefix. `None` if the key does not
+    /// match the query.
     fn name_of_row(&self, key: &'s [u8]) -> Option<(&'s [u8], bool)> {
         let SizeQuery { prefix, measure, .. } = self.query;
         let mut levels = levels(key, prefix.len());

@@ -9,7 +9,9 @@
 //! entry   02  key  created  modified  version  lease  change  [stamp]  value                in the order of keys
 //! change  03  revision  is_deletion u8  [stamp]  key  existed u8  [previous entry, without its key]   oldest first
 //! ```
-//! Each line describes a kind of part. The numbers after its name are tag bytes, in hexadecimal.
+//! Each line describes a kind of part. The numbers after the name are the part's tag bytes, in hexadecimal. Fields in
+//! brackets are optional. A *stamp* is the time of day and the author of a change.
+//!
 //! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
 //! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
 
@@ -45,7 +47,7 @@ pub(crate) fn is_head(part: &[u8]) -> bool {
     part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
 }
 
-/// Whether a part records a past change: a change in the history, or a row of the stream.
+/// Whether a part records a past change: a change in the history, or a row of the backup [`stream`].
 pub(crate) fn is_change(part: &[u8]) -> bool {
     matches!(part.first(), Some(&(CHANGE | stream::ROW)))
 }
@@ -112,7 +114,7 @@ impl Store {
                 let take = |key: &Key, entry: &Entry| {
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
-                    encode_value(part, entry, has_stamps);
+                    encode_entry(part, entry, has_stamps);
                 };
                 (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
@@ -170,7 +172,7 @@ impl Store {
             ENTRY => {
                 let key = part.bytes()?;
                 let (key_hash, key) = (xxh3_64(key), Key::new(key));
-                let entry = decode_value(key_hash, &mut part, &self.stamps)?;
+                let entry = decode_entry(key_hash, &mut part, &self.stamps)?;
                 let lease = entry.metadata.lease;
                 let is_next = self.entries.last_key().is_none_or(|last| *last < key);
                 if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
@@ -184,7 +186,7 @@ impl Store {
                 let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
                 let (stamp, key) = (self.stamps.decode(&mut part)?, part.bytes()?);
                 let before =
-                    if part.flag()? { Some(decode_value(xxh3_64(key), &mut part, &self.stamps)?) } else { None };
+                    if part.flag()? { Some(decode_entry(xxh3_64(key), &mut part, &self.stamps)?) } else { None };
                 for stamp in before.iter().map(|entry| entry.stamp).chain([stamp]) {
                     self.stamps.authors.count(stamp.author(), 0, revision);
                 }
@@ -200,7 +202,7 @@ impl Store {
 }
 
 /// Encodes all of an entry except its key: the metadata, the history position, the stamp and the value.
-fn encode_value(part: &mut Vec<u8>, entry: &Entry, has_stamps: bool) {
+fn encode_entry(part: &mut Vec<u8>, entry: &Entry, has_stamps: bool) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
     if has_stamps {
@@ -219,12 +221,12 @@ fn encode_change(part: &mut Vec<u8>, change: &Change, has_stamps: bool) {
     push_bytes(part, change.key.as_slice());
     part.push(u8::from(change.before.is_some()));
     if let Some(before) = &change.before {
-        encode_value(part, before, has_stamps);
+        encode_entry(part, before, has_stamps);
     }
 }
 
-/// Decodes what [`encode_value`] wrote.
-fn decode_value(key_hash: u64, part: &mut Cursor<'_>, stamps: &Stamps) -> Option<Entry> {
+/// Decodes what [`encode_entry`] wrote.
+fn decode_entry(key_hash: u64, part: &mut Cursor<'_>, stamps: &Stamps) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
     let (change, stamp) = (Position(part.u64()?), stamps.decode(part)?);
     Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change, stamp))

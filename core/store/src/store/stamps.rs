@@ -1,6 +1,6 @@
-//! The time and author of entries, changes and leases, as replicated state.
+//! Stamps: the time of day and the author of each entry, change and lease. Stamps are part of the replicated state.
 //!
-//! Until the first batch with a time of day, this state adds nothing to snapshots or to the hash.
+//! Until the store has executed a batch that carries a time of day, stamps add nothing to snapshots or to the hash.
 
 use super::{
     Store,
@@ -25,14 +25,15 @@ use serde::{Deserialize, Serialize};
 pub(super) const CLOCK: u8 = 32;
 pub(super) const GRANT: u8 = 34;
 
-/// The last time that fits into a [`PackedStamp`], in the year 2109.
+/// The latest time that fits into a [`PackedStamp`]. It is in the year 2109.
 const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
-/// The value of `Stamps::now` between a restore and the start entry. `UnixTime::UNKNOWN` would not do, because only a
-/// known time shows that the state has reached `INSIGHT_LEVEL`.
+/// The value of `Stamps::now` after a restore from a backup, until the log entry that starts the restored cluster is
+/// executed. `UnixTime::UNKNOWN` would not do, because only a known time shows that the state has reached
+/// `INSIGHT_LEVEL`.
 const RESTORED: UnixTime = UnixTime(1);
 
-/// A time and the id of an author, packed into seven bytes so that they fit into the struct padding of a change. In the
-/// default value, both are unknown.
+/// A time and the id of an author, packed into seven bytes so that they fit into the padding of the struct that stores
+/// a change. In the default value, both the time and the author are unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PackedStamp(pub [u8; 7]);
 
@@ -66,7 +67,7 @@ pub(super) struct Stamps {
     pub has_level: bool,
     /// The highest time of day of any batch.
     pub now: UnixTime,
-    /// The first time of day in this cluster, and the revision at that moment.
+    /// When this cluster began to record stamps: the time of day, and the store's revision at that moment.
     pub since: (UnixTime, Revision),
     pub authors: Authors,
     authors_max: usize,
@@ -74,7 +75,8 @@ pub(super) struct Stamps {
     grants: Table<u64, PackedStamp, GRANT>,
     /// The stamp of the request that is being executed.
     current: PackedStamp,
-    /// The clock as it was when the snapshot in progress started. `None` once the clock is written to the snapshot.
+    /// The clock (`now` and `since`) as it was when the current snapshot started. `None` once the clock is written to
+    /// the snapshot.
     captured_clock: Option<[u64; 3]>,
 }
 
@@ -107,7 +109,7 @@ impl Stamps {
         self.authors.collect(Revision(u64::MAX));
     }
 
-    /// Makes `caller` the author of the next changes.
+    /// Makes `caller` the author of the changes that follow.
     #[inline]
     pub fn begin(&mut self, caller: CallerRef<'_>) {
         if self.now.is_known() {
@@ -115,7 +117,7 @@ impl Stamps {
         }
     }
 
-    /// Gives the next changes this stamp. The stamp's time is capped at the time of the last batch.
+    /// Sets the stamp of the changes that follow. The stamp's time is capped at the time of the last batch.
     pub fn begin_as(&mut self, Stamp { time, author }: Stamp<'_>) {
         let author = match author {
             _ if !self.now.is_known() => authors::UNKNOWN,
@@ -152,7 +154,7 @@ impl Stamps {
         if self.now.is_known() { hash_words([state, now, time, revision, tables]) } else { state }
     }
 
-    /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress.
+    /// Starts a snapshot if `should_start` is true. Otherwise aborts the snapshot in progress.
     pub fn capture(&mut self, should_start: bool) {
         self.captured_clock = (should_start && self.now.is_known()).then(|| self.clock());
         self.authors.names.capture(should_start);
@@ -169,7 +171,7 @@ impl Stamps {
         self.authors.names.snapshot_next(part).or_else(|| self.grants.snapshot_next(part))
     }
 
-    /// Restores one part. Returns `None` if the part is invalid.
+    /// Restores one part of a snapshot. Returns `None` if the part is invalid.
     pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
         match (tag, self.now.is_known()) {
             (CLOCK, false) => {
@@ -201,8 +203,8 @@ impl Store {
         self.stamps.has_level || self.stamps.now.is_known()
     }
 
-    /// The stamp of a key's last write. It is kept even after that write is compacted. `None` if the key does not
-    /// exist.
+    /// The stamp of a key's last write. The stamp is kept even after that write is compacted. `None` if the key does
+    /// not exist.
     pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {
         self.entries.get(key).map(|entry| self.stamps.unpack(entry.stamp))
     }
@@ -229,12 +231,12 @@ impl Store {
         let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
         audit::require(changes().map(|it| it.stamp.time()).chain([*now]).is_sorted(), "the time of day goes back")?;
         audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
-        let of_holders =
+        let current_stamps =
             self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());
-        let of_changes =
+        let history_stamps =
             changes().flat_map(|change| change.before.iter().map(|entry| entry.stamp).chain([change.stamp]));
         authors.audit(
-            of_holders.map(|it| (it.author(), true)).chain(of_changes.map(|it| (it.author(), false))),
+            current_stamps.map(|it| (it.author(), true)).chain(history_stamps.map(|it| (it.author(), false))),
             has_snapshot,
         )?;
         grants.audit(has_snapshot)

@@ -1,10 +1,10 @@
 //! The store's part in an [archive](crate::archive): the store serves its own stream of changes, and replays an
 //! archived stream.
 //!
-//! Changes of keys are in the history. All other changes, such as those of leases and users, are recorded as rows of a
-//! table here. Recording starts with the first [`BackupRequest::Follow`]. The position of a change is the number of
-//! earlier changes of both kinds. Until the first request about backups, this state adds nothing to snapshots or to the
-//! hash.
+//! Changes of keys are already recorded in the store's [`History`]. All other changes, such as those of leases and
+//! users, are recorded as rows of a table here. Recording starts with the first [`BackupRequest::Follow`]. The
+//! *position* of a change in the stream is the number of earlier changes, in the history and in the rows together.
+//! Until the first [`BackupRequest`], this module adds nothing to snapshots or to the state hash.
 
 use super::{
     Entry, Store,
@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const STATE: u8 = 48;
 pub(super) const ROW: u8 = 49;
 
-/// The memory of a row, in addition to its encoding.
+/// The memory that a row uses in addition to its encoded bytes.
 const ROW_OVERHEAD_BYTES: usize = 150;
 /// The rows may take up to a quarter of `history_bytes`, but no more than this many bytes.
 const ROW_BYTES_MAX: u64 = 32 << 20;
@@ -157,17 +157,19 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let (end, state) = (self.stream_end(), &mut self.stream.state);
         match request {
-            // While the store has no time of day, some member may still run an older version. That version refuses the
-            // request, so this one must refuse it too.
+            // While the store has no time of day, some member may still run an older version. The older version refuses
+            // the request, so this version must refuse it too.
             _ if !end.time.is_known() => return Err(ExecutionError::Malformed),
-            // `Read` is refused in a write: it sees the compacted changes in memory, which differ between members.
+            // `Read` must not be executed as a write: its result depends on which compacted changes are still in
+            // memory, and that differs between members.
             BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),
             BackupRequest::Follow => {
                 state.first.get_or_insert(end.position);
                 writer.stream(&Page { first: end.position, end, more: false, records: b"" });
             }
             BackupRequest::Report { time, warn_after } => {
-                // The first report starts the timer, so that an archive that never gets a backup becomes overdue too.
+                // A report without a time counts only if it is the first report. It starts the timer, so that a backup
+                // becomes overdue even if none is ever taken.
                 if time.is_known() || state.last_backup.is_none() {
                     let time = time.min(end.time);
                     let since = if time.is_known() { time } else { end.time };
@@ -198,7 +200,7 @@ impl Store {
     }
 
     /// Writes the page of the stream that begins at position `first`. Compacted changes are served while they are in
-    /// memory, so a compaction causes no gap for a follower that keeps up.
+    /// memory, so a compaction causes no gap for an archive follower (the client that reads the stream) that keeps up.
     pub(super) fn read_stream(
         &self,
         first: u64,
@@ -252,8 +254,8 @@ impl Store {
 
     // ---- Replay.
 
-    /// Prepares the state of a backup for a replay of later changes. Returns `None` if the backup was not taken at
-    /// `base`.
+    /// Prepares a store that was restored from a backup for a replay of later changes. Returns `None` if the backup was
+    /// not taken at `base`.
     pub(crate) fn begin_replay(&mut self, base: Point) -> Option<()> {
         let changes = base.position.checked_sub(core::mem::take(&mut self.stream).state.next_row)?;
         self.history = History::new(Position(changes), self.revision);

@@ -55,18 +55,19 @@ where
         before
     }
 
+    /// The hash and the size in bytes of an encoded row.
     fn measure(key: &K, value: &V) -> (u64, usize) {
         let row = to_bytes(&(key, value));
         (xxh3_64_with_seed(&row, TAG.into()), row.len())
     }
 
-    /// Starts to capture the rows for a snapshot if `should_start`, and otherwise aborts the capture in progress. An
-    /// empty table needs no capture.
+    /// If `should_start` is true, starts a [`Capture`], so that a snapshot sees the rows as they are now. Otherwise,
+    /// aborts the capture in progress. An empty table needs no capture.
     pub fn capture(&mut self, should_start: bool) {
         self.capture = (should_start && !self.rows.is_empty()).then(Capture::begin);
     }
 
-    /// Appends the next row of the snapshot. Returns `None` after the last one.
+    /// Appends the next row of the snapshot to `part`. Returns `None` if no rows remain.
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
         let first = |from: Bound<&K>| self.rows.range::<K, _>((from, Bound::Unbounded)).next();
         let captured = self.capture.as_mut()?.step(first, |key, value| {

@@ -39,8 +39,8 @@ impl Harness {
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
-            // During a snapshot the two stores may differ: the refused request may have saved entries for the
-            // snapshot before it was rolled back.
+            // While a snapshot is being taken, the store may differ from `before`: the refused request may have saved
+            // entries for the snapshot before the request was rolled back.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
@@ -64,7 +64,8 @@ impl Harness {
     }
 }
 
-/// A reply as text: `key=value@created.modified.version`, with `^lease` if there is one.
+/// A reply as text. Each key is shown as `key=value@created.modified.version`, followed by `^lease` if the key has a
+/// lease. A result that lists no keys is shown as its count.
 pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
         Reply::Outcomes(outcomes) => outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "),
@@ -394,6 +395,7 @@ fn single_key_reads_agree_with_range_reads_at_every_revision() {
         harness.run(&keys.map(|key| value.map_or(Operation::delete(key), |value| put(key, value))).collect::<Vec<_>>());
     }
     assert!(keys.iter().filter(|key| harness.store.entries.get_hinted(&key[..1]).is_some()).count() > 20);
+    // `end` is a key followed by a zero byte, so the range from that key to `end` contains only that key.
     for (end, at) in keys.iter().flat_map(|key| (0..=5).map(move |at| (key, Revision(at)))) {
         let mut read = |keys| harness.run(&[Operation::Range(Range { at, ..Range::new(keys) })]);
         assert_eq!(read(Keys::One(&end[..1])), read(Keys::Between(&end[..1], end)), "{end:?} at {at}");
@@ -452,7 +454,7 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
     for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
         let put = |key| Operation::Put(Put { key, value, lease: PutLease::Keep, previous });
         let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
-        assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "kept and returned values count toward the limit");
+        assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "values that a put keeps or returns count toward the limit");
         assert!(!show(&harness.run(&puts[..6])).contains("refused"));
     }
 
@@ -481,6 +483,7 @@ fn allow_large_lifts_the_lease_key_limit_and_deletion_events_are_fragmented() {
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     for key in (0..200).map(|key| vec![key; 100_000]) {
         let put = Put { key: &key, value: Some(b""), lease: PutLease::To(LeaseId(1)), previous: false };
+        // The deletion event of each key counts as 100,053 bytes: the key and a fixed overhead.
         let fits = usize::from(key[0]) < WorkLimits::DEFAULT.deletion_bytes / 100_053;
         assert_eq!(show(&harness.run(&[Operation::Put(put)])), if fits { "ok" } else { TOO_LARGE });
         assert!(!show(&harness.run(&[Operation::AllowLarge, Operation::Put(put)])).contains("refused"));
@@ -527,8 +530,8 @@ fn mass_lease_expiry_spans_several_batches() {
         }
     }
     harness.log_time = Time::ZERO + Span::secs(2);
-    // Before each batch, whole leases are revoked until ten thousand keys are deleted. Here that takes two leases, and
-    // the third is revoked before the next batch.
+    // Before each batch, the store revokes expired leases one by one, until it has deleted at least ten thousand keys.
+    // Here that takes two leases, and the third is revoked before the next batch.
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
     let mut reply = Vec::new();
     harness.store.query(&encode(&[Operation::ShowLease { lease: LeaseId(3), keys: false }]).unwrap(), &mut reply);
@@ -639,9 +642,9 @@ fn malformed_requests_are_rejected() {
     assert_eq!(show(&harness.run_encoded(&half_valid)), "refused: the bytes are not a request of the store");
 }
 
-fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
+fn events(store: &Store, watch: Watch<'_>, from: u64, bytes_max: usize) -> String {
     let mut bytes = Vec::new();
-    let next = store.events(&watch.to_bytes(), Revision(from).into(), room, &mut bytes).revision;
+    let next = store.events(&watch.to_bytes(), Revision(from).into(), bytes_max, &mut bytes).revision;
     let mut text = String::new();
     for event in List::<Event<'_>>::new(&bytes).items() {
         let kind = if event.deleted { "deleted " } else { "" };
@@ -669,7 +672,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
     let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
     assert_eq!(events(&harness.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
     assert_eq!(events(&harness.store, all, 6, 9999), "next 6");
-    assert_eq!(events(&harness.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
+    assert_eq!(events(&harness.store, all, 100, 9999), "next 100", "a watch waits for a future start revision");
     harness.run(&[Operation::Compact { revision: Revision(4) }]);
     assert_eq!(harness.store.oldest(), Revision(4));
     assert_eq!(events(&harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
@@ -678,6 +681,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
 
+/// The parts of the split revision share no message with the events of another revision.
 #[test]
 fn a_revision_with_large_previous_values_is_split_and_shares_no_message() {
     let mut harness = Harness::default();

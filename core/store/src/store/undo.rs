@@ -1,4 +1,5 @@
-//! Pages of an [undo](crate::undo) plan, read from the history.
+//! Computes an [undo](crate::undo) plan from the history, one page at a time. A plan lists the steps that take back the
+//! changes of a range of revisions, the *scope*.
 
 use super::{
     Entry, Store,
@@ -30,9 +31,9 @@ impl Store {
             scope.last = self.revision;
         }
         let (mut steps, mut next) = (Vec::new(), None);
-        let start = self.history.first_at(scope.first);
+        let scope_start = self.history.first_at(scope.first);
         for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
-            let candidate = if latest >= start { self.candidate(known, scope) } else { None };
+            let candidate = if latest >= scope_start { self.candidate(known, scope) } else { None };
             // Every candidate counts against the reply's byte limit, even if the key already has the wanted value,
             // because comparing the values takes time.
             let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
@@ -80,8 +81,8 @@ impl Store {
             .filter(|(_, entry, latest)| entry.is_some() || *latest >= self.history.first())
     }
 
-    /// The revision at which an absent key was deleted, if that deletion is still in the history. Ignores the current
-    /// request's changes.
+    /// The revision at which an absent key was deleted, if that deletion is still in the history. The changes of the
+    /// current request are ignored, so the key counts as absent even if that request has just created it.
     pub(super) fn absent_since(&self, key: &[u8]) -> Option<Revision> {
         let latest = self.history.deletion_of(&Key::new(key)).or_else(|| Some(self.entries.get(key)?.change))?;
         Some(self.history.last_in(ReadView::at(self.revision), latest)?.revision)

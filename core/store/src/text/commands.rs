@@ -40,22 +40,26 @@ pub const VERBS: &[Verb] = &[
     Verb {
         name: "cas",
         arguments: "[key] [old] [new]",
-        description: "to set the value of a given key to new if it is old",
+        description: "to set a given key to [new] if its current value is [old]",
     },
     Verb {
         name: "incr",
         arguments: "[key]",
-        description: "to add 1, or the number after the key, to a value that is a number",
+        description: "to increase a numeric value by 1, or by an amount given after the key",
     },
-    Verb { name: "ls", arguments: "[prefix]", description: "to return the pairs whose key has the prefix, or all" },
+    Verb {
+        name: "ls",
+        arguments: "[prefix]",
+        description: "to return the pairs whose key has the prefix, or all pairs if no prefix is given",
+    },
     Verb {
         name: "lease grant",
         arguments: "[ttl]",
-        description: "to create a lease, such as for 10s, and return its id",
+        description: "to create a lease with a time to live such as 10s, and return its id",
     },
     Verb { name: "lease refresh", arguments: "[id]", description: "to reset the time to live of a lease" },
     Verb { name: "lease revoke", arguments: "[id]", description: "to end a lease and delete its keys" },
-    Verb { name: "lease show", arguments: "[id]", description: "to return the time that is left, and the keys" },
+    Verb { name: "lease show", arguments: "[id]", description: "to return the remaining time and the keys of a lease" },
     Verb { name: "lease ls", arguments: "", description: "to return the ids of all leases" },
     Verb { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
 ];
@@ -78,10 +82,11 @@ fn canonical_name(name: &[u8]) -> &[u8] {
     all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
 }
 
-/// The options of a command. Those that were not given have their default values.
+/// The options of a command. An option that was not given has its default value.
 struct Options {
     /// Whether the key stands for all keys that begin with it.
     is_prefix: bool,
+    /// The revision at which to read, from `--at` or `--rev`. Zero means the current revision.
     at: Revision,
     limit: u32,
     part: Part,
@@ -239,23 +244,23 @@ pub(super) fn lease(word: &[u8]) -> Result<LeaseId, InvalidCommand> {
     parse(word, "not the id of a lease")
 }
 
-fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
+fn parse<T: FromStr>(word: &[u8], complaint: &str) -> Result<T, InvalidCommand> {
     let parsed = str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-    parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {error}", word.escape_ascii())))
+    parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {complaint}", word.escape_ascii())))
 }
 
 /// The error for a command that cannot be parsed, with a hint on how to fix it.
 fn usage_error(name: &str, argument_count: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
-        return InvalidCommand(format!("there is no {name:?}; the commands are {}", names.join(", ")));
+        return InvalidCommand(format!("{name:?} is not a command; the commands are {}", names.join(", ")));
     };
     let expected = verb.arguments.split_whitespace().count();
     if expected == 0 {
         return InvalidCommand(format!("{name} takes no words after it"));
     }
     let hint =
-        if argument_count > expected { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
+        if argument_count > expected { "quote any word that contains spaces" } else { "for an empty word, write \"\"" };
     let words = if expected == 1 { "word" } else { "words" };
     InvalidCommand(format!("{name} takes {expected} {words}, {}, not {argument_count}; {hint}", verb.arguments))
 }
@@ -307,8 +312,8 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
     }
 }
 
-/// Whether `otherwise` is the else branch of [`Transaction::compare_and_set`]. The result of such a transaction shows
-/// only whether the value was written.
+/// Whether a transaction was made by [`Transaction::compare_and_set`], judging by its else branch `otherwise`. The
+/// result of such a transaction shows only whether the value was written.
 fn is_compare_and_set(otherwise: List<'_, Operation<'_>>) -> bool {
     let is_keys_only_get =
         |operation| matches!(operation, Some(Operation::Range(Range { keys: Keys::One(_), part: Part::Keys, .. })));

@@ -170,7 +170,7 @@ impl<'l> Parser<'l> {
     fn condition(&mut self, compares: &mut Vec<u8>) -> Result<(), InvalidCommand> {
         let Some((field, rest)) = self.rest.split_once('(').filter(|(field, _)| FIELDS.contains(field)) else {
             let fields = FIELDS.join(", ");
-            return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0; the fields are {fields}")));
+            return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0 (the fields are {fields})")));
         };
         self.advance_to(rest);
         let is_prefix = self.take("prefix");
@@ -236,7 +236,7 @@ impl<'l> Parser<'l> {
         is_next
     }
 
-    /// Takes the next word. Returns `None` for a semicolon that ends a command without words.
+    /// Takes the next word. Returns `None` if a semicolon that separates commands comes next instead.
     fn word(&mut self) -> Result<Option<Word<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
         let (word, rest) = if is_quoted { quoted_word(self.rest)? } else { unquoted_word(self.rest)? };
@@ -264,6 +264,7 @@ fn into_byte_cow(word: Cow<'_, str>) -> Cow<'_, [u8]> {
     }
 }
 
+/// Fails if an unquoted word contains a control character or whitespace.
 fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     match word.chars().find(|c| c.is_control() || c.is_whitespace()) {
         None => Ok(()),

@@ -10,7 +10,7 @@ use iosdb_core::{
     service::{ApplyContext, Service},
 };
 
-/// A store that executes one line after the other.
+/// Executes lines of text commands against a store, one after the other.
 #[derive(Default)]
 struct Terminal {
     store: Store,
@@ -156,8 +156,8 @@ fn an_error_in_a_transaction_reports_its_position() {
     for (line, error) in [
         (
             "if",
-            "at character 3: expected a condition, such as version(KEY) = 0; the fields are value, version, created, \
-                modified, lease, but the line ends",
+            "at character 3: expected a condition, such as version(KEY) = 0 (the fields are value, version, created, \
+                modified, lease), but the line ends",
         ),
         ("if a = 1 then get a", "at character 4: expected a condition"),
         ("if version(a = 0 then get a", "at character 14: expected \")\" after the key, not \"=\""),
@@ -169,12 +169,12 @@ fn an_error_in_a_transaction_reports_its_position() {
         ("if value(a) = two words then get a", "at character 19: expected \"and\" or \"then\", not \"words\""),
         ("if value(a) = 1; get a", "at character 16: expected \"and\" or \"then\", not \";\""),
         ("if value(a) = 1 then", "at character 21: there is no command"),
-        ("if value(a) = 1 then putt a 1", "at character 22: there is no \"putt\"; the commands are get,"),
+        ("if value(a) = 1 then putt a 1", "at character 22: \"putt\" is not a command; the commands are get,"),
         ("if value(a) = 1 then put a else get a", "to write the word else, put it in quotes"),
         ("if value(a) = 1 then get a; else get b", "at character 29: expected a command, not \"else\""),
         ("if value(a) = 1 then get a else get b else get c", "this \"if\" has a second \"else\""),
         ("if value(a) = 1 then get a end get b", "at character 32: expected a semicolon or the end of the line"),
-        ("if value(\u{e9}) = 1 then nonsense", "at character 22: there is no \"nonsense\""),
+        ("if value(\u{e9}) = 1 then nonsense", "at character 22: \"nonsense\" is not a command"),
         ("put a 1; lease grant 5s", "a lease grant must be the only operation of its request"),
     ] {
         let answer = parse_line(line).unwrap_err().0;
@@ -221,13 +221,13 @@ fn typing_errors_do_not_become_data() {
     for (line, advice) in [
         ("", "there is no command"),
         ("  ", "there is no command"),
-        ("nonsense", "there is no \"nonsense\"; the commands are get, exists, update,"),
+        ("nonsense", "\"nonsense\" is not a command; the commands are get, exists, update,"),
         ("get", "get takes 1 word, [key], not 0"),
-        ("get a b", "put a word with spaces in quotes"),
-        ("update a", "update takes 2 words, [key] [value], not 1; an empty word is written \"\""),
-        ("update a ", "an empty word is written"),
-        ("update  a", "an empty word is written"),
-        ("update a b c", "put a word with spaces in quotes"),
+        ("get a b", "quote any word that contains spaces"),
+        ("update a", "update takes 2 words, [key] [value], not 1; for an empty word, write \"\""),
+        ("update a ", "for an empty word, write"),
+        ("update  a", "for an empty word, write"),
+        ("update a b c", "quote any word that contains spaces"),
         ("count 1", "count takes no words after it"),
         ("incr a x", "\"x\" is not a whole number"),
         ("incr a 9223372036854775808", "is not a whole number, or too large"),
@@ -240,12 +240,12 @@ fn typing_errors_do_not_become_data() {
         ("delete --prefix=", "an empty prefix matches every key"),
         ("delete a --prefix b", "--prefix takes one word, not 2"),
         ("ls --keys-only=false", "--keys-only takes no value"),
-        ("lease", "there is no \"lease\"; the commands are"),
+        ("lease", "\"lease\" is not a command; the commands are"),
         ("lease grant", "lease grant takes 1 word, [ttl], not 0"),
         ("lease grant soon", "\"soon\": a duration is a number and a unit"),
         ("compact now", "\"now\" is not a whole number"),
         ("cas a b", "cas takes 3 words, [key] [old] [new], not 2"),
-        ("cas a  b", "an empty word is written"),
+        ("cas a  b", "for an empty word, write"),
         ("update zz 3;", "the line ends with a semicolon; leave it out, or write \"3;\" with quotes"),
         ("update zz 3; ", "the line ends with a semicolon"),
         ("update zz 3 ;", "the line ends with a semicolon"),
@@ -255,7 +255,7 @@ fn typing_errors_do_not_become_data() {
         ("update zz 3;get zz", "commands are separated by one semicolon and a space"),
         ("; update a 1", "there is no command"),
         ("update a 1; ; get a", "there is no command"),
-        ("update a 1; nonsense", "there is no \"nonsense\""),
+        ("update a 1; nonsense", "\"nonsense\" is not a command"),
         ("update a\r 1", "the character '\\r' is not a space"),
         ("update a 1\tb", "the character '\\t' is not a space"),
         ("update a 1\u{a0}", "the character '\\u{a0}' is not a space"),
@@ -276,7 +276,7 @@ fn typing_errors_do_not_become_data() {
 }
 
 #[test]
-fn pre_split_words_need_no_quotes() {
+fn words_that_are_already_split_need_no_quotes() {
     assert_eq!(parse_words(&[b"update", b"k", b"a; b"]), parse_line("update k 'a; b'"));
     assert_eq!(parse_words(&[b"update", b"k", b"\"\""]), parse_line("update k '\"\"'"));
     let put = encode(&[Operation::put(b"", b"\xff\n")]).unwrap();

@@ -1,9 +1,9 @@
-//! Writes one page of a plan, in batches.
+//! Writes one page of an undo plan. A plan has one step per key, and the steps are written in batches.
 //!
 //! Each step is a transaction of its own within the batch's request, so a conflict affects only its key. A failed
 //! condition does not prove a conflict, because an earlier attempt of this undo may already have written the key. So
 //! after each batch, a read checks the steps that are not known to be written. A key is in conflict only if it does not
-//! have the wanted state.
+//! have the state that the undo should restore (the *wanted* state).
 
 use super::{Action, Content, Step};
 use crate::{
@@ -16,8 +16,8 @@ use iosdb_core::{Revision, service::Access};
 
 const BATCH_STEPS_MAX: usize = 1000;
 /// Maximum total size of a batch's steps. A batch of one step may be larger. A request contains each key twice, in the
-/// condition and in the write, and must fit into the 512 KiB that every member accepts. Drivers join pages that are
-/// shorter than this, so that a small undo is one atomic batch.
+/// condition and in the write, and must fit into the 512 KiB that every member accepts. Drivers merge consecutive
+/// pages of a plan while the result is shorter than this limit, so that a small undo is one atomic batch.
 pub const BATCH_BYTES_MAX: usize = 200 << 10;
 
 #[derive(Clone, Debug)]
@@ -26,7 +26,8 @@ pub struct Applier {
     steps: Vec<(Bytes, Action)>,
     /// The positions of the steps that are still to be written.
     unwritten: VecDeque<usize>,
-    /// The positions of the last batch's steps that are not known to be written. The next read checks their keys.
+    /// The positions of those steps of the previous batch that are not known to be written. The next read checks their
+    /// keys.
     unverified: Vec<usize>,
     batch_steps_max: usize,
     revision: Option<Revision>,
@@ -46,7 +47,7 @@ impl Applier {
         Self { steps, unwritten, unverified: Vec::new(), batch_steps_max: BATCH_STEPS_MAX, revision: None }
     }
 
-    /// All steps. Once [`Applier::request`] returns `None`, the action of each step says what has happened.
+    /// All steps. Once [`Applier::request`] returns `None`, each step's action is the result of that step.
     pub fn steps(&self) -> impl Iterator<Item = Step<'_>> {
         (0..self.steps.len()).map(|position| self.step(position))
     }
@@ -97,7 +98,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Call this if a member refuses the request for its size. The batch is halved, and a single step that is still too
+    /// Call this if a member refuses the request as too large. The batch is halved, and a single step that is still too
     /// large is skipped, so that one key cannot block the rest.
     pub fn on_too_large(&mut self) {
         let count = if self.unverified.is_empty() { self.batch_len() } else { self.unverified.len() };
@@ -140,6 +141,7 @@ impl Applier {
     }
 }
 
+/// A transaction that gives the key the wanted state, provided that the key has not changed since the plan was made.
 fn write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> Transaction {
     let (relation, target) = match replaced {
         Some(_) => (Relation::Equal, Target::Modified(changed)),

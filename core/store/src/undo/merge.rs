@@ -26,12 +26,13 @@ pub struct Merge {
     with_leases: bool,
     /// The keys that are still to be read from the source.
     unread: Option<KeyRange>,
-    /// The page that was read from the source most recently, as a list of pairs.
+    /// The state to restore: the page that was read from the source most recently, as a list of key-value pairs.
     wanted: Bytes,
     /// The part of that page's key range that is still to be read from the cluster.
     uncompared: Option<KeyRange>,
     /// The leases in `wanted` that have not been looked up in the cluster yet.
     unchecked_leases: BTreeSet<LeaseId>,
+    /// The leases in `wanted` that no longer exist in the cluster.
     ended_leases: BTreeSet<LeaseId>,
 }
 
@@ -96,8 +97,8 @@ impl Merge {
     }
 }
 
-/// `page` is the reply to a read of `keys`. Removes the key range that `page` covers from `keys`, and returns that
-/// range.
+/// Splits off and returns the first part of `keys`: the part that `page` covers. `page` is the reply to a read of
+/// `keys`. Afterwards `keys` holds the rest, or `None` if the page covers everything.
 fn take_covered(keys: &mut Option<KeyRange>, page: &Found<'_>) -> Option<KeyRange> {
     let mut covered = keys.take()?;
     if page.more {

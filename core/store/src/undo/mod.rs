@@ -1,10 +1,12 @@
-//! Undo returns keys to an earlier state by means of new writes.
+//! Undo: reverts keys to an earlier state by making new writes.
 //!
-//! A plan is a list of [`Step`]s in the order of their keys. A [`Planner`] reads a plan from the history, and a
-//! [`Merge`] computes one from another store. An [`Applier`] writes one page of a plan. None of the three has a clock
-//! or a connection: each has a method `request`, whose result a driver sends. The driver passes the reply back. After a
-//! failure or an unknown outcome, the driver sends the same request again. `ios`, the gateway and the simulator are
-//! such drivers, so they all run the same code.
+//! A *plan* is a list of [`Step`]s in the order of their keys. A [`Planner`] derives a plan from the store's history,
+//! and a [`Merge`] computes a plan by comparing the store with another store, such as an archive. An [`Applier`] writes
+//! one page of a plan.
+//!
+//! None of these three types has a clock or a connection. Each has a method `request` that returns the next request. A
+//! driver sends that request and passes the reply back. After a failure or an unknown outcome, the driver sends the
+//! same request again. `ios`, the gateway and the simulator are such drivers, so they all run the same code.
 //!
 //! Each write has the condition that its key has not changed since the plan was made. The write itself changes the key,
 //! so the condition fails for a repeated or delayed copy of the request.
@@ -35,6 +37,7 @@ pub struct Counts {
     pub restored: u64,
     pub deleted: u64,
     pub conflicts: u64,
+    /// Keys that are left alone because they have a lease, had a lease that has ended, or belong to a lock.
     pub leased: u64,
     pub too_large: u64,
 }
@@ -62,9 +65,10 @@ impl Counts {
 /// The facts about one key that decide its step.
 pub(crate) struct Candidate<'a> {
     pub key: &'a [u8],
+    /// The entry that the key should have after the undo, or `None` if the key should be absent.
     pub wanted: Option<Pair<'a>>,
     pub current: Option<Pair<'a>>,
-    /// See [`Step::changed`].
+    /// The revision of the key's last write. See [`Step::changed`].
     pub changed: Revision,
     /// Whether the key has a change that is newer than the changes to undo.
     pub has_newer_change: bool,

@@ -1,4 +1,4 @@
-//! Reads a plan from the history, page by page.
+//! Reads an undo plan from the store, page by page. The store derives the plan from its history.
 
 use super::{PlanQuery, Scope};
 use crate::{Keys, Operation, OperationReply, Reply, ReplyError, encode_list};
@@ -17,7 +17,8 @@ impl Planner {
         Self { scope, rest: Some(keys.into()) }
     }
 
-    /// The scope of the plan. If its `last` was `Revision(0)`, the first reply sets `last` to that reply's revision.
+    /// The changes that the plan takes back. If `scope.last` was `Revision(0)`, which stands for the current revision,
+    /// it is replaced by the revision of the first reply.
     pub fn scope(&self) -> Scope {
         self.scope
     }

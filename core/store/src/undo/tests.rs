@@ -53,6 +53,7 @@ impl Cluster {
         Ok(steps.into())
     }
 
+    /// Sends the remaining requests of `applier`, and describes the result of each step.
     fn finish(&mut self, mut applier: Applier) -> String {
         while let Some((access, request)) = applier.request() {
             if let Err(RequestError::TooLarge { .. }) = self.0.check(access, &request) {
@@ -76,6 +77,7 @@ impl Cluster {
     }
 }
 
+/// The scope from revision `first` to revision `last`. If `last` is 0, the scope ends at the current revision.
 fn revisions(first: u64, last: u64) -> Scope {
     Scope { first: Revision(first), last: Revision(last), deletions_only: false, with_leases: false }
 }
@@ -109,7 +111,7 @@ fn changes_after_the_plan_are_conflicts_and_a_compaction_does_no_harm() {
 }
 
 #[test]
-fn own_writes_do_not_count_as_conflicts_after_a_lost_or_brief_reply() {
+fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_brief_reply() {
     for is_brief in [false, true] {
         let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
         let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
@@ -152,7 +154,7 @@ fn a_value_above_the_limit_does_not_block_other_keys() {
 }
 
 #[test]
-fn a_merge_with_another_store_gives_the_same_plan_as_the_history() {
+fn a_plan_from_a_merge_with_another_store_equals_the_plan_from_the_history() {
     let mut source =
         Cluster::after(&["put b 1; put c 1; put d 1 --lease 7; put m 1; put n 1 --lease 8; put o 1; put p 1"]);
     let mut cluster = source.clone();

@@ -32,7 +32,7 @@ impl Election {
     }
 
     /// Waits until this client is the leader. Other clients then see `value`. Dropping the future withdraws the
-    /// candidate.
+    /// candidacy.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
         let mut lock = self.0.clone();
         lock.target.value = Bytes::copy_from_slice(value.as_ref());
@@ -60,7 +60,7 @@ impl Election {
     }
 }
 
-/// The leadership of an election. Dropping it resigns in the background.
+/// The leadership that this client has won. If this value is dropped, the client resigns in the background.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership(pub(crate) LockGuard);

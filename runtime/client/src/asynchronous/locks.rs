@@ -1,5 +1,6 @@
-//! Locks, semaphores, and self-renewing leases. Their recipes run on the background thread, and the types here
-//! wait for the recipes' reports.
+//! Locks, semaphores, and self-renewing leases. Each is implemented by a *recipe*: a state machine from
+//! `iosdb_store::recipes`, which runs on the background thread. The types here wait for the recipes' reports. A *claim*
+//! is the recipe that acquires and holds a lease, and optionally a lock with that lease.
 
 use super::Store;
 use crate::{
@@ -258,13 +259,15 @@ pub(super) struct Progress {
     is_at_risk: bool,
     /// The latest reason why the claim had to wait, as a sentence.
     blocked_by: Option<String>,
-    /// The value of the claim's key, and the revision of the last proclamation that changed it.
+    /// The value of the claim's key. The leader of an election can replace this value, which is called a proclamation.
     pub value: Bytes,
+    /// The revision of the last successful proclamation.
     pub proclaimed_revision: Option<Revision>,
-    /// The proclamation in progress. It stays here even if its future is dropped, so that its result is not mistaken
-    /// for that of a later proclamation.
+    /// The proclamation in progress. It stays here even if the caller drops the future that waits for it, so that its
+    /// result is not mistaken for the result of a later proclamation.
     pub proclamation: Option<Proclamation>,
-    /// The latest report of who leads, until the observer's stream takes it. `Some(None)` reports that nobody leads.
+    /// The latest report of who leads an observed election. The observer's stream takes the report and leaves `None`.
+    /// `Some(None)` reports that nobody leads.
     pub leader: Option<Option<Leader>>,
     end: Option<End>,
 }

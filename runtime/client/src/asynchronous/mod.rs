@@ -1,4 +1,5 @@
-//! The store for tokio, with the same methods as the blocking [`Store`](crate::Store). It needs the feature `tokio`.
+//! The async client, for tokio. It has the same methods as the blocking [`Store`](crate::Store), and needs the Cargo
+//! feature `tokio`.
 //!
 //! ```no_run
 //! # #[cfg(feature = "tokio")]
@@ -16,8 +17,8 @@
 //! # }
 //! ```
 //!
-//! A store and its clones share one background thread, which does all I/O. So the futures are `Send`, run on both
-//! schedulers of tokio, and never block. Leases stay alive even while the tokio runtime is busy.
+//! A store and its clones share one background thread, which does all I/O. So the futures are `Send`, never block, and
+//! run on both the current-thread and the multi-thread runtime. Leases stay alive even while the tokio runtime is busy.
 //!
 //! # Cancellation
 //! Any future may be dropped at any time, for example by `select!` or `timeout`. A future that was never polled has
@@ -27,9 +28,9 @@
 //! | --- | --- |
 //! | a write | [unknown](crate::Effect::Unknown): the write is executed at most once, perhaps after later writes |
 //! | a read | none |
-//! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases the lock if just acquired |
+//! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases a lock that it just won |
 //! | [`Watch::next`], [`Leaders::next`] | none: the next call returns the item |
-//! | `release`, `resign`, [`Store::close`] | it completes in the background |
+//! | `release`, `resign`, [`Store::close`] | the call completes in the background |
 //!
 //! Dropping a future does not affect other calls.
 

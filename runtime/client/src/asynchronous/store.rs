@@ -1,4 +1,4 @@
-//! The methods of the store. The blocking store calls them too.
+//! The methods of the asynchronous `Store`. The blocking `Store` is built on the same methods.
 
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
@@ -173,8 +173,8 @@ impl Store {
         self.read_history(ChangeQuery { limit, ..ChangeQuery::new(Keys::One(key.as_ref())) }).await
     }
 
-    /// The revision of the state at `time`. The request is refused with `TimeTooOld` if the history does not reach back
-    /// so far.
+    /// The revision that the store had at `time`. The request is refused with `TimeTooOld` if the history does not
+    /// reach back so far.
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         let time = UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0);
         self.execute(Operation::RevisionAt { time }, |_, outcome| match outcome {
@@ -189,7 +189,7 @@ impl Store {
         self.execute(Operation::Compact { revision }, expect_done).await
     }
 
-    /// Creates a lease that expires after `ttl` without a refresh. The minimum `ttl` is 100 ms.
+    /// Creates a lease that expires if it is not refreshed for `ttl`. The minimum `ttl` is 100 ms.
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         self.execute(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
             OperationReply::Granted { lease, .. } => Some(lease),
@@ -233,7 +233,8 @@ impl Store {
         self.semaphore(name, 1)
     }
 
-    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must pass the same `permits`.
+    /// A lock with up to `permits` holders at a time. `permits` must be from 1 to 1000, and all clients must pass the
+    /// same value.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
         Lock::new(self.clone(), Target::semaphore(name.as_ref().to_vec(), permits))
     }
@@ -243,8 +244,9 @@ impl Store {
         Election(self.lock(name))
     }
 
-    /// Runs a recipe of the crate `iosdb-store` until it finishes or the store closes. `make` gets a random seed.
-    /// `on_report` runs on the background thread, so it must not block.
+    /// Runs a recipe until it finishes or the store closes. A recipe is a state machine from the crate `iosdb-store`,
+    /// for example one that holds a lock. `make` builds the recipe from a random seed. `on_report` runs on the
+    /// background thread, so it must not block.
     pub fn run_recipe<R: Recipe + Send + 'static>(
         &self,
         make: impl FnOnce(u64) -> R,
@@ -341,8 +343,8 @@ impl Range {
         Ok(keys)
     }
 
-    /// Reads the changes of the keys, newest first. [`Range::at`] is the last revision, and [`Range::limit`] the
-    /// maximum number of changes.
+    /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
+    /// [`Range::limit`] sets the maximum number of changes.
     pub async fn history(self) -> Result<Vec<PastChange>, StoreError> {
         let last = if self.at == Revision(0) { Revision(u64::MAX) } else { self.at };
         self.store.read_history(ChangeQuery { last, limit: self.limit, ..ChangeQuery::new(self.bounds()) }).await

@@ -26,15 +26,15 @@ const CHANGES_PER_YIELD: u32 = 128;
 /// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.
 /// Dropping the stream ends the watch.
 ///
-/// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The stream
-/// ends after an error: the store was closed, or compaction has discarded the next change. After a compaction, start a
-/// new watch and read the keys again.
+/// The cluster sends at most 1 MiB ahead of the reader, unless the changes of a single revision are larger than that.
+/// The stream ends after its first error, for example when the store was closed or compaction has discarded the next
+/// change. After a compaction error, start a new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch {
     worker: Arc<Worker>,
     id: TaskId,
     batches: Monitor<VecDeque<WatchEvent>>,
-    /// The rest of the current batch.
+    /// The decoded changes of the current batch that the reader has not taken yet.
     changes: VecDeque<Change>,
     changes_since_yield: u32,
     has_ended: bool,

@@ -18,7 +18,8 @@ impl Lock {
     }
 
     /// Sets how long to wait for the lock to become free. The default is to wait forever. With zero, the lock is
-    /// acquired only if it is free now. `limit` does not apply to the cluster's answers: the store's timeout does.
+    /// acquired only if it is free now. The wait for each answer of the cluster is limited by the store's timeout, not
+    /// by `limit`.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self(self.0.wait_timeout(limit))
     }
@@ -125,8 +126,8 @@ impl Election {
         block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
     }
 
-    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails, as
-    /// [`Election::campaign`] does.
+    /// The current leader, if there is one. Like [`Election::campaign`], this method fails if unrelated data is stored
+    /// under the election's name.
     pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
         block_on(self.0.leader())
     }
@@ -137,7 +138,7 @@ impl Election {
     }
 }
 
-/// The leadership of an election. Dropping it resigns in the background.
+/// The leadership of an election. When this value is dropped, the client resigns in the background.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership(LockGuard);

@@ -1,5 +1,5 @@
-//! The blocking store. Each method runs the future of the async store on the calling thread, so both stores behave the
-//! same.
+//! The blocking client. Each of its methods runs the corresponding future of the async client on the calling thread, so
+//! both clients behave the same.
 
 mod locks;
 mod store;

@@ -113,8 +113,8 @@ impl Store {
         Range(self.0.between(first, end))
     }
 
-    /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, call this
-    /// first and then read the keys.
+    /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, start the
+    /// watch first and then read the keys.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, StoreError> {
         block_on(self.0.watch(prefix)).map(Watch)
     }
@@ -124,7 +124,7 @@ impl Store {
         self.0.watch_from(prefix, revision).map(Watch)
     }
 
-    /// The last `limit` changes of a key, newest first. The key's last write is known even after a compaction.
+    /// The last `limit` changes of a key, newest first. The key's last write is available even after a compaction.
     pub fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
         block_on(self.0.history(key, limit))
     }
@@ -181,7 +181,8 @@ impl Store {
         Election(self.0.election(name))
     }
 
-    /// Runs a recipe of the crate `iosdb-store` until it finishes or the store closes. `make` gets a random seed.
+    /// Runs a recipe of the crate `iosdb-store`, such as a lock, until the recipe finishes or the store closes. `make`
+    /// creates the recipe from a random seed.
     /// `on_report` runs on the background thread, so it must not block.
     pub fn run_recipe<R: Recipe + Send + 'static>(
         &self,
@@ -253,9 +254,9 @@ impl Range {
 /// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
 /// `next` waits for the next change. Dropping the iterator ends the watch.
 ///
-/// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The iterator
-/// ends after an error. An error means that the store was closed, or that a compaction has discarded the next change.
-/// In the second case, start a new watch and read the keys again.
+/// The cluster sends at most 1 MiB ahead of the reader, unless the changes of a single revision are larger than that.
+/// The iterator ends after an error. An error means that the store was closed, or that a compaction has discarded the
+/// next change. In the second case, start a new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch(asynchronous::Watch);
 

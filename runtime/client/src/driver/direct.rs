@@ -31,7 +31,7 @@ pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
 /// Prefix of the error message for a TLS failure, such as a protocol mismatch or an untrusted certificate.
 pub const TLS_FAILED: &str = "no TLS connection";
 
-/// A node's client address, and how to connect to it. A bare address converts to a target that uses no TLS.
+/// A node's client address, and how to connect to it. Converting an address with `From` gives a target without TLS.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub address: Address,
@@ -155,7 +155,8 @@ impl DirectConnection {
     /// probing an unknown port never leaks a password.
     fn log_in_and_ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
-            // Report a failure as `NoAnswer`, because the node has accepted the connection.
+            // A failed login is reported as `NoAnswer` rather than `NotDelivered`, because the node has accepted the
+            // connection.
             self.handshake().map_err(AskError::NoAnswer)?;
         }
         self.ask(request)
@@ -170,15 +171,16 @@ impl DirectConnection {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));
-        let frame: Vec<_> =
+        let frames: Vec<_> =
             frames.collect::<Result<_, _>>().map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
-        self.send(&frame.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
+        self.send(&frames.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
     }
 
-    /// Sends `plain` and any pending TLS records. The TLS session buffers `plain` until the handshake is complete.
-    fn send(&mut self, plain: &[u8]) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return self.socket.write_all(plain) };
-        tls.send(plain);
+    /// Sends `plaintext` and any pending TLS records. The TLS session buffers `plaintext` until the TLS handshake is
+    /// complete.
+    fn send(&mut self, plaintext: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(plaintext) };
+        tls.send(plaintext);
         self.socket.write_all(&tls.take_output())
     }
 
@@ -202,7 +204,7 @@ impl DirectConnection {
         }
     }
 
-    /// Reads at least one byte from the socket, by the deadline.
+    /// Reads at least one byte from the socket. Fails if the deadline passes first.
     fn read(&mut self, scratch: &mut [u8]) -> io::Result<usize> {
         loop {
             let time_left = until(self.clock.now(), self.deadline);
@@ -220,7 +222,7 @@ impl DirectConnection {
     }
 }
 
-/// Connects to one of the addresses that the host name resolves to.
+/// Resolves the host name, and tries the resulting IP addresses in order until one accepts the connection.
 pub fn connect(address: impl Into<Address>, timeout: Span) -> io::Result<TcpStream> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
@@ -231,8 +233,8 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
     let addresses = address.find(until(clock.now(), deadline))?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for (addresses_left, candidate) in (1..=addresses.len() as u32).rev().zip(&addresses) {
-        // Every address gets an equal share of the time. A share of zero is handled here, because `connect_timeout`
-        // rejects it with a misleading error.
+        // Each remaining address gets an equal share of the remaining time. A share of zero is handled here, because
+        // `connect_timeout` rejects it with a misleading error.
         let share = until(clock.now(), deadline) / addresses_left;
         result = if share.is_zero() {
             Err(io::ErrorKind::TimedOut.into())

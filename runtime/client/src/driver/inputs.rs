@@ -1,4 +1,4 @@
-//! Collects inputs for the lanes until the driver's next step.
+//! Collects inputs for the lanes until the driver's next step. A *lane* is one session, with its own state machine.
 
 use iosdb_core::client::ClientInput;
 use std::collections::VecDeque;

@@ -16,13 +16,14 @@ use std::{
 /// The error message when the client refuses to send a password in plaintext.
 pub const PASSWORD_NEEDS_TLS: &str = "a password needs TLS, or a loopback address";
 
-static DEFAULT: OnceLock<Credentials> = OnceLock::new();
+static DEFAULT_CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 static IS_PLAINTEXT_ALLOWED: AtomicBool = AtomicBool::new(false);
 
 /// Makes all later connections of this process log in as this user, unless their
-/// [`ClientOptions`](crate::ClientOptions) name another one. Returns false if a default was set before.
+/// [`ClientOptions`](crate::ClientOptions) name another user. Returns false, and changes nothing, if a default was
+/// set before.
 pub fn set_default_credentials(credentials: Credentials) -> bool {
-    DEFAULT.set(credentials).is_ok()
+    DEFAULT_CREDENTIALS.set(credentials).is_ok()
 }
 
 /// Opts in to sending passwords to remote hosts without TLS, for all later connections of this process. Anyone on the
@@ -32,7 +33,7 @@ pub fn allow_plaintext_passwords() {
 }
 
 pub(super) fn has_default() -> bool {
-    DEFAULT.get().is_some()
+    DEFAULT_CREDENTIALS.get().is_some()
 }
 
 /// The login request for a connection to `peer`, or `None` without credentials. Fails if the password would cross the
@@ -42,7 +43,7 @@ pub(super) fn login_request(
     has_tls: bool,
     peer: io::Result<SocketAddr>,
 ) -> io::Result<Option<ClientRequest>> {
-    let Some(credentials) = client_credentials.or(DEFAULT.get()) else { return Ok(None) };
+    let Some(credentials) = client_credentials.or(DEFAULT_CREDENTIALS.get()) else { return Ok(None) };
     if !has_tls && !IS_PLAINTEXT_ALLOWED.load(Relaxed) && !peer?.ip().to_canonical().is_loopback() {
         return Err(io::Error::other(PASSWORD_NEEDS_TLS));
     }

@@ -1,5 +1,5 @@
 //! The low-level client, for benchmarks and for services other than the store. It takes encoded requests, and its
-//! caller runs the event loop. Keepalives are sent only while that loop runs.
+//! caller runs the event loop. Session keepalives are sent only while that loop runs.
 //!
 //! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
 //!
@@ -8,7 +8,7 @@
 //!             |  |         |    `Routes` assigns each response to its lane, by tag or session
 //!   connection a  connection b   TCP connections; lane i uses those in group (i mod `connections`)
 //! ```
-//! Each lane works as if it had its own connections. Three rules ensure that:
+//! Each lane works as if it had its own connections. Three rules make this possible:
 //! - *A lane never rejoins a connection.* After a lane has left a connection, the lane gets no more messages from it.
 //!   So each message belongs to the lane's current attempt, as the client in `core/` requires.
 //! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
@@ -145,7 +145,7 @@ pub struct Driver {
     /// The cluster id that all lanes share, once one lane has confirmed it.
     cluster: Option<ClusterId>,
     routes: Routes,
-    /// Resolves host names for the lanes that wait to connect.
+    /// Resolves host names for the lanes that are waiting to connect. A lookup is keyed by lane and endpoint.
     resolver: Resolver<(usize, EndpointId)>,
     /// The open connections. A connection's key in the slab is also its poll token.
     connections: Slab<SharedConnection>,
@@ -163,12 +163,12 @@ pub struct Driver {
     credentials: Option<Credentials>,
     inputs: Inputs,
     encoder: Encoder,
-    /// `lane_inputs` and `out` are empty between steps. They are kept to reuse their memory.
+    /// `lane_inputs` and `out` are empty between steps. They are kept so that their memory can be reused.
     lane_inputs: Vec<ClientInput>,
     out: Vec<ClientOutput>,
     completions: Vec<Completion>,
     watch_events: VecDeque<WatchEvent>,
-    /// Number of watches started so far. The id of a watch determines its lane.
+    /// Number of watches started so far, which is also the id of the next watch.
     watch_count: u64,
     /// The number of attempts for each operation that was sent more than once.
     attempt_counts: BTreeMap<OperationId, u32>,
@@ -320,8 +320,8 @@ impl Driver {
         watch
     }
 
-    /// Adds `bytes` to the credit of a watch. Without new credit, a watch pauses after [`ClientOptions::watch_credit`]
-    /// bytes.
+    /// Adds `bytes` to the flow-control credit of a watch. Without new credit, a watch pauses after it has received
+    /// [`ClientOptions::watch_credit`] bytes.
     pub fn add_watch_credit(&mut self, watch: WatchId, bytes: usize) {
         self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
     }
@@ -622,8 +622,8 @@ impl Driver {
         }
     }
 
-    /// Finishes connecting if necessary, and reads from one connection. `slot` is the connection's position in the last
-    /// io_uring batch.
+    /// Reads from one connection, after completing its setup if necessary. `slot` is the connection's position in the
+    /// last io_uring batch.
     fn poll_connection(&mut self, key: u64, slot: usize) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.is_ready = false;
@@ -671,7 +671,8 @@ impl Driver {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
-        // A lane's response may be queued behind responses for other lanes, so report progress to all lanes.
+        // A lane's response may be queued behind responses for other lanes. So tell all lanes that data is arriving,
+        // or they might take the member for silent.
         let now = self.clock.now();
         if was_readable && now.since(*last_notified_at) >= PROGRESS_INTERVAL {
             *last_notified_at = now;

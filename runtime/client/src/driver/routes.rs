@@ -1,9 +1,10 @@
-//! Routes responses to the lanes that share a connection. Each lane is one client session, and numbers its
-//! requests independently of the other lanes.
+//! Routes each response to the right lane. A *lane* is one of several client state machines that share a connection.
+//! Each lane has its own session, and chooses the tags of its requests independently of the other lanes.
 //!
 //! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. The
-//! response to a write names a session, and goes to the lane that last sent a write in that session. An invalid
-//! response from a node may reach any lane or none. That is harmless, because a lane ignores unexpected responses.
+//! response to a write has no tag, but names a session. Such a response goes to the lane that last sent a write in that
+//! session. An invalid response from a node may reach any lane or none. That is harmless, because a lane ignores
+//! unexpected responses.
 
 use iosdb_core::{
     SessionId,

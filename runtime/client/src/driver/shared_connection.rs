@@ -1,4 +1,5 @@
-//! One connection of a [`Driver`](super::Driver), and the lanes that share it.
+//! One connection of a [`Driver`](super::Driver), and the lanes that share it. A *lane* is one of the driver's
+//! sessions, with its own client state machine.
 
 use iosdb_core::{Time, client::EndpointId, message::ClientResponse};
 use iosdb_net::Stream;
@@ -15,10 +16,10 @@ pub(super) struct SharedConnection {
     pub(super) address: String,
     /// The resolved addresses of the host that have not been tried yet.
     pub(super) untried_addresses: vec::IntoIter<SocketAddr>,
-    /// Only the lanes of this group may share the connection.
+    /// The driver divides its lanes into groups by lane number. Only the lanes of this group may share the connection.
     group: usize,
     pub(super) is_established: bool,
-    /// Whether the connection is listed in `Driver::ready_connections`.
+    /// Whether the socket has an event or unread data, so that the connection is listed in `Driver::ready_connections`.
     pub(super) is_ready: bool,
     /// Whether the connection is listed in `Driver::connections_to_flush`.
     pub(super) has_unsent: bool,

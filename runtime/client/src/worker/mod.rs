@@ -1,4 +1,4 @@
-//! The background thread of a store, and the queue through which callers reach it.
+//! The background thread behind a client's `Store` handle, and the queue through which callers reach that thread.
 //!
 //! The thread owns the [`Driver`], and with it the session and every request that was sent. A future only waits for a
 //! result. So dropping a future cannot disturb the session's sequence numbers, and leases are refreshed no matter how
@@ -34,10 +34,10 @@ use std::{
     },
 };
 
-/// How long the thread of a dropped store may take to release its locks and to end its session.
+/// How long the thread may take to release the client's locks and end its session after the [`Worker`] is dropped.
 const DROP_TIMEOUT: Span = Span::secs(5);
 
-/// The callers' handle to the background thread. Dropping it closes the client in the background.
+/// The callers' handle to the background thread. Dropping the handle closes the client in the background.
 pub struct Worker {
     shared: Arc<Shared>,
     /// This monitor closes when the thread ends.
@@ -45,7 +45,7 @@ pub struct Worker {
     next_id: AtomicU64,
 }
 
-/// Identifies a call, a watch or a recipe.
+/// Identifies a call, a watch or a recipe. A recipe is a state machine that runs in the client, such as a lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TaskId(u64);
 
@@ -114,7 +114,7 @@ impl Worker {
         monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Starts a watch. It pauses after [`ClientOptions::watch_credit`] bytes of events, until
+    /// Starts a watch. The watch pauses after [`ClientOptions::watch_credit`] bytes of events, until
     /// [`Worker::return_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), StoreError> {
         let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
@@ -152,7 +152,7 @@ impl Worker {
         self.shared.seems_replaced.load(Ordering::Relaxed)
     }
 
-    /// Within `timeout`, finishes all calls, releases the recipes' locks and leases, and ends the session.
+    /// Finishes all calls, releases the recipes' locks and leases, and ends the session. Takes at most `timeout`.
     pub async fn close(&self, timeout: Span) {
         self.start_closing(timeout);
         self.thread.closed().await;
@@ -239,7 +239,7 @@ mod tests {
         task::Context,
     };
 
-    /// Returns a worker whose only call slot is taken, and the listener of a member that never answers.
+    /// Returns a worker whose driver has no room for another call, and the listener of a member that never answers.
     fn full_worker() -> (Worker, TcpListener) {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };

@@ -1,4 +1,5 @@
-//! Runs recipes, such as locks, on a store's background thread. They share the store's session and connections.
+//! Runs recipes on the background thread of a `Store`. A *recipe* is a client-side state machine, such as a lock. All
+//! recipes share the store's session and connections.
 
 use super::TaskId;
 use crate::driver::{Driver, WatchEvent};

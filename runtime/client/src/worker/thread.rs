@@ -1,4 +1,4 @@
-//! The event loop of a store's background thread.
+//! The event loop of the background thread behind a client's `Store` handle.
 
 use super::{Call, CallResult, Command, Shared, TaskId, recipes::Recipes};
 use crate::{
@@ -65,7 +65,7 @@ impl EventLoop {
         let mut queue = self.shared.queue();
         queue.is_notified = false;
         // A call whose deadline has passed needs no capacity: the driver ends it at once, as not done. A lease refresh
-        // does not wait for capacity either, because its key in the queue has the deadline `Time::ZERO`.
+        // does not wait for capacity either: it is sorted into the queue as if its deadline were `Time::ZERO`.
         while let Some(first) = queue.calls.first_entry()
             && (self.calls.len() < self.calls_max || first.key().0 <= now)
         {
@@ -112,7 +112,8 @@ impl EventLoop {
         while let Some(event) = self.driver.next_watch_event() {
             let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = &event;
             match self.watches.get(watch) {
-                // Drop progress reports. They use no credit, so they would pile up in a watch that nobody reads.
+                // Drop progress reports. Flow control does not limit them, because they use no credit. So they would
+                // pile up in a watch that nobody reads.
                 Some(_) if matches!(&event, WatchEvent::Events { payload, .. } if payload.is_empty()) => {}
                 Some(watch) => watch.update(|events| events.push_back(event)),
                 None => self.recipes.handle_watch_event(&mut self.driver, event),

@@ -1,4 +1,6 @@
-//! The interface of a call for service methods: the clock, the member's status, and messages to and from the client.
+//! What a service method can use while it serves a call: the clock, the member's status, and messages to and from the
+//! client. Memory and decoding time are shared fairly among *tenants*. A tenant is a user, or the IP address of a
+//! caller without a user.
 
 use super::{
     inbox::{CallEvent, Inbox},
@@ -23,16 +25,17 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
 /// A tenant may use `request_memory_max` divided by this number, even if other tenants have filled that memory.
 const GUARANTEED_SHARE_DIVISOR: usize = 64;
-/// A message of up to this many bytes is copied into one buffer, even if it could share its encoded fields with other
-/// messages.
+/// A message of up to this many bytes is copied into one buffer, even if some of its fields are already encoded in
+/// buffers that other messages share.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 /// Maximum number of [elements](json::count_elements) in one JSON body.
 const JSON_ELEMENTS_MAX: usize = 1 << 17;
-/// The time that a tenant is charged for each element that it decodes: several times the real cost. The charges are
-/// paid off as time passes. A tenant waits while its unpaid charges exceed [`JSON_BURST`].
+/// The decoding time that a tenant is charged for each JSON element. It is several times the real cost. Each tenant has
+/// a token bucket of decoding time, which refills in real time.
 const JSON_ELEMENT_COST: Span = Span::nanos(4000);
+/// The capacity of that token bucket. A tenant's calls wait while the tenant has overdrawn its bucket.
 const JSON_BURST: Span = Span::millis(20);
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
@@ -81,7 +84,7 @@ impl Call {
         })
     }
 
-    /// The header of a reply, with the revision that this member has applied.
+    /// The header of a reply, with the latest revision that this member has applied.
     pub fn local_header(&self) -> Option<ResponseHeader> {
         self.header(self.with_member(|member| member.status.revision))
     }
@@ -128,7 +131,8 @@ impl Call {
         Ok(())
     }
 
-    /// Counts a request toward the call's memory until the call ends. Fails if there is no room for it.
+    /// Counts a request of `bytes` bytes toward the call's memory until the call ends. Fails if there is no room for
+    /// the request. Small requests are not counted.
     pub fn hold(&self, bytes: usize) -> Result<(), Error> {
         if bytes > SMALL_REQUEST_BYTES {
             if self.inbox.borrow().memory.total() > self.limits().request_memory_max && !self.is_within_share() {
@@ -140,7 +144,7 @@ impl Call {
         Ok(())
     }
 
-    /// Ends a [`Call::hold`] of these bytes early.
+    /// Releases the `bytes` that were passed to [`Call::hold`], before the call ends.
     pub fn release_hold(&self, bytes: usize) {
         if bytes > SMALL_REQUEST_BYTES {
             self.release_memory(bytes);
@@ -152,7 +156,8 @@ impl Call {
 
     /// Whether this call's tenant may reserve memory although the memory for requests is full. Each tenant has a
     /// guaranteed share, so that the tenant with the most memory cannot lock the others out. The guarantee holds only
-    /// while the sum of those others is within the limit. Otherwise the shares could add up without bound.
+    /// while those other tenants together stay within `request_memory_max`. Otherwise the shares could add up without
+    /// bound.
     fn is_within_share(&self) -> bool {
         let (limit, reserved) = (self.limits().request_memory_max, &self.shared.borrow().reserved_bytes);
         reserved.of(self.inbox.borrow().tenant) <= limit / GUARANTEED_SHARE_DIVISOR
@@ -198,7 +203,7 @@ impl Call {
         is_due
     }
 
-    /// Takes the next event without waiting, if it is a message.
+    /// Takes the next event if it has already arrived and is a message. Never waits.
     pub fn buffered_message(&self) -> Option<Bytes> {
         self.inbox.borrow_mut().pop_message()
     }
@@ -221,7 +226,7 @@ impl Call {
 
     // ---- Sending.
 
-    /// Sends a message, ignoring backpressure. A streaming call uses [`Call::send`].
+    /// Sends a message, ignoring backpressure. A streaming call should use [`Call::send`] instead.
     pub fn reply(&self, message: &impl Message) {
         self.reply_part(ReplyPart::Whole(message.encode_to_vec().into()));
     }
@@ -237,7 +242,7 @@ impl Call {
         self.send_with(message, Vec::new()).await;
     }
 
-    /// Like [`Call::send`], for a message whose last fields are already encoded.
+    /// Like [`Call::send`], for a message that consists of `head` followed by the already encoded `fields`.
     pub async fn send_with(&self, head: &impl Message, fields: Vec<Bytes>) {
         let length = head.encoded_len() + fields.iter().map(Bytes::len).sum::<usize>();
         if self.inbox.borrow().has_backpressure() {
@@ -257,7 +262,7 @@ impl Call {
         }
     }
 
-    /// Returns the encoded events of `payload` from the cache that all watches share. Calls `encode` on a miss.
+    /// Returns the encoded watch events of `payload` from the cache that all watches share. Calls `encode` on a miss.
     pub fn encoded_events(&self, payload: &Bytes, encode: impl FnOnce(&Bytes) -> Bytes) -> Bytes {
         self.shared.borrow_mut().events.get_or_encode(payload, encode)
     }

@@ -72,7 +72,7 @@ impl Call {
     pub async fn admit(&mut self, credentials: Option<HeaderValue>, need: Need) -> Result<(), Error> {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
-            self.move_to_share_of_caller()?;
+            self.count_against_caller_tenant()?;
             self.report_caller(self.caller.clone());
         }
         match need {
@@ -98,9 +98,10 @@ impl Call {
         Ok(())
     }
 
-    /// Counts the call against the tenant of its authenticated caller. Until its credentials are verified, a call
-    /// counts against the tenant of its connection.
-    fn move_to_share_of_caller(&self) -> Result<(), Error> {
+    /// Counts the call against the tenant of its authenticated caller, and fails if that tenant has too many calls. A
+    /// tenant is the unit of fair queueing: a user, or an IP address. Until its credentials are verified, a call counts
+    /// against the tenant of its connection.
+    fn count_against_caller_tenant(&self) -> Result<(), Error> {
         let (shared, tenant) = (&mut *self.shared.borrow_mut(), self.caller.borrowed().tenant());
         shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
         let has_room = shared.calls.has_room(tenant, shared.limits.calls_max);
@@ -108,8 +109,8 @@ impl Call {
         if has_room { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
     }
 
-    /// Checks that the caller may perform `read`. A local denial is confirmed by a linearizable read, because this
-    /// member may not have applied a recent grant yet.
+    /// Checks that the caller may perform `read`. If this member's own state denies it, the check is repeated with a
+    /// linearizable read, because this member may not have applied a recently granted permission yet.
     pub async fn authorize(&self, read: Bytes) -> Result<(), Error> {
         match self.execute(STALE, read.clone()).await {
             Err(error) if error.is_denial() => self.read_recent(read).await.map(drop),
@@ -148,11 +149,11 @@ impl Call {
         logged_in.unwrap_or_else(|| self.caller.rejected())
     }
 
-    /// Returns the password's version if the password is correct. Reads the stored hash once per element of `attempts`:
-    /// linearizably for `true`, locally for `false`.
+    /// Returns the password's version if the password is correct. Each element of `attempts` stands for one attempt,
+    /// and says how that attempt reads the stored hash: linearizably for `true`, locally for `false`.
     async fn verify(&self, credentials: &Credentials, attempts: &[bool]) -> Result<Option<u64>, Error> {
         let Credentials { user: name, password } = credentials;
-        self.check_password(password)?;
+        self.check_password_transport_and_length(password)?;
         if Caller::check_user(name).is_err() {
             return Ok(None);
         }
@@ -237,21 +238,21 @@ impl Call {
     }
 
     pub async fn hash_password(&self, password: String) -> Result<String, Error> {
-        self.check_password(&password)?;
+        self.check_password_transport_and_length(&password)?;
         let job = PasswordJob::Hash { password };
         self.run_job(self.caller.borrowed().tenant(), job).await?.ok_or(error::UNEXPECTED_REPLY)
     }
 
-    fn check_password(&self, password: &str) -> Result<(), Error> {
+    fn check_password_transport_and_length(&self, password: &str) -> Result<(), Error> {
         if !self.is_confidential {
             return Err(error::PASSWORD_IN_PLAIN_TEXT);
         }
         if password.len() > PASSWORD_BYTES_MAX { Err(error::PASSWORD_TOO_LONG) } else { Ok(()) }
     }
 
-    async fn run_job(&self, user: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
+    async fn run_job(&self, tenant: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
         let address = self.caller.borrowed().address().map(|address| address.ip());
-        let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, (address, user), job));
+        let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, (address, tenant), job));
         match self.completion(request).await {
             Completion::Password(result) => result,
             _ => Err(error::UNEXPECTED_REPLY),
@@ -281,8 +282,8 @@ impl Call {
     }
 }
 
-/// Decodes the reply to an auth request. If the session no longer caches the reply, a retry gets only a placeholder.
-/// This function turns the placeholder into a timeout error.
+/// Decodes the reply to an auth request. A retried request gets only a placeholder if its session no longer caches the
+/// original reply. This function turns the placeholder into a timeout error.
 pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
     AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
 }

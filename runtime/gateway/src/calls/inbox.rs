@@ -1,4 +1,4 @@
-//! The inbox of a call: everything that has arrived for the call, and the memory that the call holds.
+//! The inbox of a gRPC or JSON call: everything that has arrived for the call, and the memory that the call holds.
 
 use crate::{error::Error, ids::RequestId};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ const EVENT_OVERHEAD: usize = 64;
 #[derive(Debug)]
 pub(crate) enum CallEvent {
     Message(Bytes),
-    /// The client sends no more messages.
+    /// The client has sent its last message.
     EndOfMessages,
     /// Events of a watch. Every event before revision `next` has now been delivered.
     WatchEvents {
@@ -53,7 +53,7 @@ pub(super) enum Completion {
     Node(ClientResponse),
     /// The result of a readiness check.
     Readiness(bool),
-    /// The hash of a password, or `None` if the password is wrong.
+    /// The result of hashing or verifying a password: the hash, or `None` if the password is wrong.
     Password(Result<Option<String>, Error>),
 }
 
@@ -106,11 +106,12 @@ pub(super) struct Inbox {
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
     pub watches: BTreeSet<RequestId>,
-    /// Whether the call has ever opened a watch.
+    /// Whether the call has its own connection to the node for watches. The first watch opens that connection, and it
+    /// stays open until the call ends.
     pub has_watch_connection: bool,
     /// Bytes of the watch events among `events`.
     watch_bytes: usize,
-    /// The node was told to send no more events.
+    /// The node was told to pause the call's watches.
     are_watches_paused: bool,
 }
 
@@ -153,7 +154,8 @@ impl Inbox {
     }
 
     /// Flow control for the call's watches: pauses them when more than `bytes_max` bytes of events are queued, and
-    /// resumes them when the queue has drained. Returns `Some(may_run)` if the state has changed.
+    /// resumes them when the queue has drained. Returns `Some(false)` if the watches must pause now, `Some(true)` if
+    /// they may resume, and `None` if nothing has changed.
     pub fn update_watch_flow(&mut self, bytes_max: usize) -> Option<bool> {
         let is_paused = self.watch_bytes > if self.are_watches_paused { 0 } else { bytes_max };
         (std::mem::replace(&mut self.are_watches_paused, is_paused) != is_paused).then_some(!is_paused)

@@ -1,4 +1,5 @@
-//! Limits the number of concurrent long replies, because each holds several pages in memory. Excess calls are queued.
+//! Limits the number of concurrent long replies. A *long reply* is read from the store and sent page by page, and holds
+//! several pages in memory. So a call needs a permit for a long reply, and waits in a queue until it gets one.
 
 use super::{call::Call, state::Shared};
 use crate::{
@@ -26,7 +27,7 @@ pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
 pub(super) struct LongReplies {
-    /// The number of permits that each tenant holds.
+    /// The number of permits that each tenant (a user, or the IP address of a caller without one) holds.
     granted: Shares,
     /// The calls that wait for a permit, by tenant. No set is empty.
     waiting: BTreeMap<Tenant, BTreeSet<CallId>>,

@@ -1,9 +1,9 @@
-//! The scheduler of calls. Each call is a future that waits for messages from its client, outcomes of its requests, and
-//! events of its watches.
+//! The scheduler of calls. A *call* is one invocation of a gRPC method. It runs as a future that waits for three kinds
+//! of input: messages from its client, outcomes of its requests, and events of its watches.
 //!
 //! Each input of a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready ones. A call
-//! that waits costs nothing, and dropping its future ends it at any point. A service sees its call as a [`Call`],
-//! through which it talks to [its client](call) and to [the cluster](requests).
+//! that waits costs nothing, and dropping its future ends it at any point. The method that serves a call gets a
+//! [`Call`] handle, through which the method talks to [its client](call) and to [the cluster](requests).
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
 //! queued messages, and the call's watches are paused at the node while too many events are queued. The
@@ -30,7 +30,7 @@ use crate::{
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
     refusals::Limit,
-    sessions::{StoreRequest, is_of_session, watch_connection},
+    sessions::{StoreRequest, belongs_to_session, watch_connection},
     status::MemberStatus,
     version::Version,
 };
@@ -58,6 +58,7 @@ pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 struct Task {
     future: CallFuture,
     inbox: Rc<RefCell<Inbox>>,
+    /// Whether the client has asked, with the header `hasleader`, that the call fail if the member has no leader.
     needs_leader: bool,
 }
 
@@ -149,9 +150,10 @@ impl Calls {
         self.shared.borrow().member.as_ref().is_some_and(|member| member.status.leader.is_some())
     }
 
-    /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] without
-    /// a leader, it ends the streaming calls that require a leader. Other calls continue: they might have written
-    /// something, and ending them with the error `no leader` would tell the client that nothing was written.
+    /// Updates the time and the member's status, and fires the timers that are due. Once the member has had no leader
+    /// for [`NO_LEADER_TIMEOUT`], the streaming calls that require a leader are ended. Unary calls continue: they might
+    /// have written something, and ending them with the error `no leader` would tell the client that nothing was
+    /// written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let (has_leader, is_auth_enabled) = (member.status.leader.is_some(), member.auth.is_enabled);
         let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
@@ -229,7 +231,7 @@ impl Calls {
 
     // ---- The clients.
 
-    /// `is_confidential` says whether the connection of the caller may carry a password.
+    /// Starts a call. `is_confidential` says whether the connection of the caller may carry a password.
     pub fn start(
         &mut self,
         (caller, is_confidential): (Caller, bool),
@@ -328,7 +330,7 @@ impl Calls {
     }
 
     pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
-        if is_of_session(connection) {
+        if belongs_to_session(connection) {
             return self.shared.borrow_mut().sessions.receive(now, connection, response);
         }
         let RequestKey::Tag(tag) = response.key() else { return };

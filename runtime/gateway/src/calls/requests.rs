@@ -42,7 +42,7 @@ impl Call {
         error::result_of(self.submit(execution_mode, payload, true).await?)
     }
 
-    /// Executes a read-only request. Falls back to a stale local read as soon as this member has no leader.
+    /// Executes a request that changes nothing. Falls back to a stale local read as soon as this member has no leader.
     pub async fn execute_or_read_locally(
         &self,
         execution_mode: ExecutionMode,
@@ -53,6 +53,7 @@ impl Call {
             if self.with_member(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
             }
+            // Schedule the next check for a leader: `is_due` sets a timer when it returns false.
             while self.is_due(check_at) {
                 check_at = self.now() + LEADER_CHECK_INTERVAL;
             }
@@ -71,7 +72,7 @@ impl Call {
 
     /// Executes an empty transaction and returns its revision. In write mode, this adds a log entry. Without a leader,
     /// returns the local revision.
-    pub async fn latest_revision(&self, execution_mode: ExecutionMode) -> Result<Revision, Error> {
+    pub async fn current_or_local_revision(&self, execution_mode: ExecutionMode) -> Result<Revision, Error> {
         Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
 
@@ -116,8 +117,8 @@ impl Call {
         });
     }
 
-    /// Sends a request to the node without a session, and waits for the response. The function `request` gets a tag
-    /// and builds the request.
+    /// Sends a request to the node without a session, and waits for the response. The function `request` builds the
+    /// request from a tag, the number that matches the response to the request.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         let send = |shared: &mut Shared, id: RequestId| {
             shared.sessions.send(DIRECT_CONNECTION, request(id.0).by(self.caller.clone()));
@@ -147,7 +148,7 @@ impl Call {
         watch
     }
 
-    /// Lets the member send `credit` more bytes of a watch's events, and asks for the progress of that watch.
+    /// Lets the member send `credit` more bytes of a watch's events, and asks for a progress notification.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
         let request = ClientRequest::new(watch.0, Body::WatchCredit { credit });
         self.shared.borrow_mut().sessions.send(watch_connection(self.id), request);

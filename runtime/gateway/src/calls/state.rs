@@ -38,9 +38,10 @@ pub(crate) enum CallOutput {
 #[derive(Clone, Copy)]
 pub(super) enum Recipient {
     Call(CallId),
+    /// The gateway's driver, which asked for a store request in order to answer this HTTP request.
     Driver(HttpRequestId),
-    /// Like `Driver`, for an unauthenticated write. The gateway has submitted a read instead of the write, only to
-    /// obtain the denial.
+    /// Like `Driver`, for an unauthenticated write. The gateway has submitted a read instead, which gets the same
+    /// denial as the write but does not enter the log.
     UnauthenticatedWrite(HttpRequestId),
     Compactor,
 }

@@ -22,7 +22,7 @@ const COALESCE_MAX: usize = 4 << 10;
 /// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
 const GZIP_SETUP_COST: usize = 16 << 10;
 
-/// Whether a request is a gRPC call. Other requests must not get a gRPC response: that response has the HTTP status 200
+/// Whether a request is a gRPC call. Other requests must not get a gRPC response: gRPC uses the HTTP status 200
 /// even on failure, so a client without gRPC would mistake a failure for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request
@@ -35,9 +35,10 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct Stream {
     /// `None` after the last message of the client.
     body: Option<RecvStream>,
-    /// Received bytes that are not delivered yet: an incomplete message, or a compressed message and all that follows.
+    /// Received bytes that are not delivered yet: either an incomplete message, or a compressed message and the bytes
+    /// after it.
     buffer: BytesMut,
-    /// The client's messages may be compressed with gzip.
+    /// Whether the client's messages may be compressed with gzip.
     uses_gzip: bool,
     message_max: usize,
     has_received_message: bool,
@@ -90,8 +91,8 @@ impl Stream {
         }
     }
 
-    /// Takes the messages that have arrived. `has_resets` means that the client has reset some stream of the
-    /// connection, possibly this one.
+    /// Takes the messages that have arrived. `has_resets` means that the client has reset at least one stream of the
+    /// connection, so this stream must check whether it was reset.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
         if self.body.is_none() && has_resets && self.is_reset(context) {
             self.cancel(stream, error::CANCELLED, events);
@@ -100,7 +101,7 @@ impl Stream {
             match body.poll_data(context) {
                 Poll::Pending => return,
                 Poll::Ready(Some(Ok(data))) => {
-                    // An error means that the stream has ended, which the next poll reports.
+                    // An error means that the stream has ended. It is ignored here, because the next poll reports it.
                     let _ = body.flow_control().release_capacity(data.len());
                     if let Err(error) = self.extract_messages(stream, data, events) {
                         self.cancel(stream, error, events);

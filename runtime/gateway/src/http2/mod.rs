@@ -2,8 +2,8 @@
 //! depending on its content type. Plain requests occur because curl, browsers and Go programs use HTTP/2 for everything
 //! over TLS.
 //!
-//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls `h2` until it makes no more progress, so
-//! wakers are not needed.
+//! The crate `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls `h2` until it makes no more
+//! progress, so wakers are not needed.
 //!
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
@@ -55,8 +55,9 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// How long an idle connection may go without progress. A connection is idle if it has no call, or if one of its calls
 /// waits for the client.
 const IDLE_TIMEOUT: Span = Span::secs(300);
-/// The driver works on at most this many requests of one connection at a time. Further requests wait. Otherwise one
-/// client could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.
+/// The gateway passes each plain request that is not a JSON call to its *driver*, the server around it. The driver
+/// works on at most this many requests of one connection at a time, and further requests wait. Otherwise one client
+/// could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.
 const DRIVER_REQUESTS_MAX: usize = 32;
 
 enum ConnectionPhase {
@@ -77,11 +78,11 @@ pub(crate) struct Http2Connection {
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that might still be buffered inside `h2`.
     h2_buffered_bytes: usize,
-    /// The client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
+    /// Whether the client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,
     /// Time of the last progress: a call began, a message arrived, or a part of a reply was sent.
     last_progress_at: Time,
-    /// Whether the idle timeout applies: the connection has no stream, or a stream that is blocked on its client.
+    /// Whether the idle timeout applies: the connection has no stream, or one of its streams waits for the client.
     is_idle: bool,
     /// When `GOAWAY` was sent because of the idle timeout.
     retired_at: Option<Time>,
@@ -320,7 +321,8 @@ impl Protocol for Http2Connection {
     }
 }
 
-/// Passes `h2` as much of `part` as flow control allows, and leaves the rest. Returns how many bytes it passed.
+/// Passes as much of `part` to `h2` as flow control allows, and leaves the rest in `part`. Returns the number of bytes
+/// passed.
 fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
     let initial_length = part.len();
     while !part.is_empty() {

@@ -1,4 +1,5 @@
-//! An HTTP/2 stream that carries a non-gRPC request: a request for a page or a key, or a call of the JSON gateway.
+//! An HTTP/2 stream that carries a non-gRPC request: either a plain HTTP request, such as for a web page or a key, or
+//! a call of etcd's JSON API.
 
 use super::send_part;
 use crate::{
@@ -21,16 +22,16 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Stream {
     /// The request, with the part of its body that has arrived. `None` once the request is being served.
     request: Option<Request<Vec<u8>>>,
-    /// Bytes of the head of `request`.
+    /// The size in bytes of the head of `request` (everything but the body).
     head_bytes: usize,
     /// `None` after the end of the request's body.
     body: Option<RecvStream>,
     /// Bytes of the body that have arrived.
     received_bytes: usize,
     body_max: usize,
-    /// The response has no body, because the method is HEAD.
+    /// Whether the method is HEAD, in which case the response has no body.
     is_head_request: bool,
-    /// The request is answered by the driver, and so starts no call.
+    /// Whether the driver (the server around the gateway) answers the request. Such a request starts no RPC call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
     responder: SendResponse<Bytes>,
@@ -114,7 +115,7 @@ impl Stream {
         self.responder.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
     }
 
-    /// The request, if it is complete and waits for [`Stream::serve`].
+    /// The request, if it is complete and is waiting for [`Stream::serve`].
     pub fn waiting_request(&self) -> Option<&Request<Vec<u8>>> {
         self.request.as_ref().filter(|_| self.body.is_none())
     }

@@ -1,4 +1,5 @@
-//! The service `Auth`. If the cluster's level is below `USERS_LEVEL`, the first change of users or roles raises it.
+//! The service `Auth`. If the cluster's feature level is below `USERS_LEVEL`, the first change to users or roles raises
+//! the level.
 
 use super::cluster;
 use crate::{
@@ -37,7 +38,8 @@ async fn names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<Response
     Ok((header, names))
 }
 
-/// If no user has ever existed, the member answers locally, as it does for [`status`].
+/// Disables authentication. If no user or role has ever existed, this member answers from its own state without asking
+/// the leader, as it does for [`status`].
 pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Error> {
     let has_users = call.auth_status().revision > 0;
     let header = if has_users { execute(call, AuthRequest::Disable).await?.0 } else { call.local_header() };

@@ -1,5 +1,5 @@
-//! The service `Cluster`. Unlike in etcd, a new member is started first and added afterwards: until it is added, it is
-//! a learner, which the configuration does not list.
+//! etcd's service `Cluster`. Unlike in etcd, a new member is started first and added afterwards. Until it is added, the
+//! new member is a learner. The configuration does not list learners, but the *roster* lists both voters and learners.
 
 use crate::{
     calls::Call,
@@ -32,7 +32,8 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
-/// Promotes the learner that has the request's peer address. If the request has `is_learner` set, nothing changes.
+/// Adds a member by promoting the running learner that has the request's peer address. If the request has `is_learner`
+/// set, the learner stays a learner, and nothing changes.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
     let has_address = |(_, disk): &(&NodeId, &RosterDisk)| disk.addresses.peer.as_ref() == Some(&peer);
@@ -127,13 +128,13 @@ async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResp
     call.ask_node(|tag| ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change.clone()), force })).await
 }
 
-/// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so it is proposed
-/// again meanwhile. That is safe: a change names its epoch, and so takes effect at most once.
+/// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so the change is
+/// proposed repeatedly during the wait. That is safe: a change names its epoch, and so takes effect at most once.
 async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Roster, Error> {
     let mut proposed_at = call.now();
     loop {
-        // The change may still take effect, even if reading the roster is denied. So a denial is reported as a timeout,
-        // which tells the client that the outcome is unknown.
+        // If the caller is now denied permission to read the roster, the change may still take effect. So a denial is
+        // reported as a timeout, which tells the client that the outcome is unknown.
         let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match roster.progress_of(change) {
             ChangeProgress::Done => return Ok(roster),

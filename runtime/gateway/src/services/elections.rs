@@ -1,4 +1,5 @@
-//! The service `Election`: leader election for clients that do not implement it themselves.
+//! etcd's `Election` service, with which clients elect a leader among themselves. In this file, *leader* means the
+//! winning client, not the leader of the cluster.
 
 use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver, request};
 use crate::{
@@ -58,8 +59,8 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
     next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
-/// Reports the current leader, and then every change of the leader or its value. Changes in quick succession may be
-/// reported as one.
+/// Reports the current leader, and then every change of the leader or of the value that the leader has proclaimed.
+/// Changes in quick succession may be reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
     let request: LeaderRequest = decode(call.request().await?)?;
     let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::etcd_compatible(&request.name)), None);

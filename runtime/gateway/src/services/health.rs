@@ -64,7 +64,8 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
     let message = call.request().await?;
-    // This call needs no login and never ends. So it must not hold any of the memory budget for large requests.
+    // This call needs no login and never ends. A large request is refused, because the call would hold part of the
+    // memory budget forever.
     if message.len() > SMALL_REQUEST_BYTES {
         return Err(error::REQUEST_TOO_LARGE);
     }

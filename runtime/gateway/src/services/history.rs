@@ -11,9 +11,9 @@ use iosdb_core::{Revision, UnixTime, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Author, ChangeQuery, Keys, Operation, StampedEvent};
 
 // The comments in `history.proto` repeat these numbers.
-const DEFAULT_PAGE: u32 = 100;
-const PAGE_MAX: u32 = 1000;
-const DEFAULT_VALUE_LEN: u32 = 4096;
+const DEFAULT_PAGE_LEN: u32 = 100;
+const PAGE_LEN_MAX: u32 = 1000;
+const DEFAULT_VALUE_BYTES: u32 = 4096;
 
 const READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
@@ -29,8 +29,8 @@ pub async fn list(call: &Call, arguments: HistoryRequest) -> Result<HistoryRespo
         last: Revision(arguments.before_revision.wrapping_sub(1)),
         newest_first: true,
         cursor: Some(arguments.cursor).filter(|cursor| *cursor > 0),
-        limit: if arguments.limit == 0 { DEFAULT_PAGE } else { arguments.limit.min(PAGE_MAX) },
-        value_bytes: if arguments.value_bytes == 0 { DEFAULT_VALUE_LEN } else { arguments.value_bytes },
+        limit: if arguments.limit == 0 { DEFAULT_PAGE_LEN } else { arguments.limit.min(PAGE_LEN_MAX) },
+        value_bytes: if arguments.value_bytes == 0 { DEFAULT_VALUE_BYTES } else { arguments.value_bytes },
         previous: true,
     };
     let (revision, reply) = call.execute(READ, request(Operation::Changes(query))).await?;

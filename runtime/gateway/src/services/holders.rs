@@ -21,7 +21,7 @@ const LISTED_PARTICIPANTS_MAX: usize = 100;
 const LISTED_LEASES_MAX: usize = 1000;
 /// Once a response has reached this size, no further lock is added to it.
 const LOCKS_BYTES_MAX: usize = 128 << 10;
-/// The memory that a listing needs is at most this factor times the size of the replies that it has read.
+/// A listing of locks needs at most this many bytes of memory for each byte that it has read from the store.
 const MEMORY_FACTOR: usize = 8;
 
 pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Error> {
@@ -53,8 +53,8 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
             waiter_count: queue.waiters().len() as i64,
             waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(participant).collect(),
         };
-        // Finding the holders of a lock visits all participants of its nested locks. Count those participants too, so
-        // that many nested names cannot make one page expensive.
+        // The search for the holders of a lock `a` visits all participants of nested locks such as `a/b`. Each of those
+        // participants counts as one byte of the response, so that many nested locks cannot make one page expensive.
         bytes += lock.encoded_len() + queue.nested_count;
         locks.push(lock);
     }

@@ -45,7 +45,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     if !ranges::can_stream(&request) {
-        return Err(error::NOT_STREAMED);
+        return Err(error::UNSUPPORTED_IN_RANGE_STREAM);
     }
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
@@ -62,8 +62,9 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     Ok(())
 }
 
-/// Reads the first page. A long reply also needs a permit. If the call has to wait for the permit, it drops the page to
-/// free the memory, and reads the page again afterwards.
+/// Reads the first page of a reply. If `is_long` says that the reply is long, the call also needs a permit
+/// ([`LongReply`]). If the call has to wait for the permit, it drops the page to free the memory, and reads the page
+/// again afterwards.
 async fn begin_read<T>(
     call: &Call,
     read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,
@@ -153,7 +154,7 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<(), Error
     write(call, request(delete_operation(&delete)), Request::RequestDeleteRange(delete), delete_response).await
 }
 
-/// Executes one put or deletion, and replies. `payload` is the store's form of `request`.
+/// Executes one put or deletion, and replies. `payload` is `request`, encoded as an operation of the store.
 async fn write<R: Message>(
     call: &Call,
     payload: Bytes,
@@ -186,7 +187,8 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     }
 }
 
-/// Returns the revision after the transaction, and the response without headers.
+/// Returns the revision after the transaction, and the response without headers. `has_overlap` says whether the
+/// transaction might both put and delete the same key.
 pub(super) async fn execute_transaction(
     call: &Call,
     transaction: &TxnRequest,
@@ -198,7 +200,7 @@ pub(super) async fn execute_transaction(
     Ok((revision, transactions::decode_result(transaction, strategy, revision, &reply)?))
 }
 
-/// The revision of the last compaction. Before the first one, it is -1, as in etcd.
+/// The revision of the last compaction. Before the first compaction, this is -1, as in etcd.
 fn compacted_revision(call: &Call) -> i64 {
     call.with_member(
         |member| if member.oldest_revision == Revision(0) { -1 } else { member.oldest_revision.0.cast_signed() },

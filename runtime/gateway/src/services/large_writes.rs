@@ -2,12 +2,13 @@
 //!
 //! Every member builds the reply to a write, and keeps it for retries, so the store refuses a write with a long reply.
 //! The gateway then removes the reads (ranges and `prev_kv`) from the write, and executes the rest as a large request.
-//! Afterwards it answers the reads from the history. The write is still atomic, and each read sees the state that it
-//! would have seen inside the transaction.
+//! Such a request is exempt from the store's limits on how many keys it touches (`Operation::AllowLarge`). Afterwards
+//! the gateway answers the reads from the store's history. The write is still atomic, and each read sees the state that
+//! it would have seen inside the transaction.
 //!
 //! A read-only transaction with conditions on very many keys also goes through the log as a large request. Such a
-//! transaction blocks the member for a long time, and peers tolerate a long pause only while a log entry is being
-//! executed.
+//! transaction blocks the member for a long time, and the other members tolerate such a pause only while the member
+//! executes a log entry.
 
 use super::{
     kv::execute_transaction,
@@ -38,13 +39,14 @@ pub(super) async fn single(call: &Call, request: Request) -> Result<(), Error> {
     reply.await.map_err(|error| Error::results_lost(&error))
 }
 
-/// Executes a transaction, and replies.
+/// Executes a transaction, and replies. `has_overlap` says whether the transaction might put and delete the same key.
 pub(super) async fn transaction(call: &Call, transaction: &TxnRequest, has_overlap: bool) -> Result<(), Error> {
     let (revision, partial, _permit) = execute(call, transaction, has_overlap).await?;
     partial.reply(call, revision).await.map_err(|error| Error::results_lost(&error))
 }
 
-/// Returns the revision after the transaction, the response without headers, and the permit for a long reply.
+/// Executes a transaction without its reads. Returns the revision after the transaction, the response without headers,
+/// and, if any reads were removed, the permit to send a long reply.
 async fn execute(
     call: &Call,
     transaction: &TxnRequest,
@@ -75,7 +77,8 @@ fn remove_reads(transaction: &mut TxnRequest) {
     let operations = transaction.success.iter_mut().chain(&mut transaction.failure);
     for request in operations.filter_map(|operation| operation.request.as_mut()) {
         match request {
-            // Keep a cheap single-key count, because a range with an invalid revision must still fail the transaction.
+            // The range is not dropped, but replaced by a cheap count of a single key, because a range with an invalid
+            // revision must still make the transaction fail.
             Request::RequestRange(range) => {
                 let (key, revision) = (range.key.clone(), range.revision);
                 *range = RangeRequest { key, revision, count_only: true, ..Default::default() };

@@ -1,4 +1,4 @@
-//! The service `Lease`.
+//! The `Lease` service of etcd.
 
 use super::{
     OperationResult, decode,
@@ -85,6 +85,7 @@ pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<
     Ok(())
 }
 
+/// Reads the TTL of a lease, and also its keys if `keys` is set. As in etcd, an unknown lease has a TTL of -1.
 async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeToLiveResponse), Error> {
     let operation = Operation::ShowLease { lease: lease(id), keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
@@ -100,8 +101,9 @@ async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeTo
     }
 }
 
-/// Replies for a lease whose keys do not fit into one reply of the store. All pages must be read at one revision, but
-/// the store's index of a lease's keys has no history. So this scans all keys and filters them by lease.
+/// Answers `LeaseTimeToLive` for a lease whose keys do not fit into one reply of the store. The keys are read in pages,
+/// and all pages must be read at the same revision. But the store's index from leases to keys has no history. So this
+/// function scans all keys and filters them by lease.
 async fn reply_with_many_keys(call: &Call, id: i64) -> Result<(), Error> {
     let mut permit = LongReply::request(call);
     permit.wait(call).await?;

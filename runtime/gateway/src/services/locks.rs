@@ -1,4 +1,4 @@
-//! The service `Lock`: a lock for clients that do not implement locking themselves. It takes the same locks as
+//! etcd's service `Lock`, for clients that do not implement locking themselves. Its locks are compatible with those of
 //! `etcdctl lock` and `ios lock`.
 
 use super::{OperationResult, only_result, recipes::RecipeDriver, request};
@@ -23,7 +23,8 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
     Ok(LockResponse { header: call.header(revision), key: fence.key })
 }
 
-/// Waits until `contender` has won. Returns the current revision and the contender's key.
+/// Waits until `contender` has won the lock or the election. Returns the current revision, and a [`Fence`] with the
+/// contender's key.
 ///
 /// Once the contender's key might have been created, a request that times out or finds no leader is retried. If this
 /// call failed instead, the client would call again with the same lease, and this call's delayed cleanup could delete

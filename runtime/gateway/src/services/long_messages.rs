@@ -50,7 +50,12 @@ impl Items {
 
 enum Piece {
     Encoded(Vec<u8>),
-    Unread { pages: Box<Pages>, items: Items, length: usize },
+    /// A placeholder for a range, which is read again when the message is sent. `length` is its encoded length.
+    Unread {
+        pages: Box<Pages>,
+        items: Items,
+        length: usize,
+    },
 }
 
 /// An encoded message with placeholders for its ranges. Fields must be added in field number order.
@@ -77,7 +82,8 @@ impl LongMessage {
         self.pieces.push(Piece::Encoded(bytes));
     }
 
-    /// Adds a range, and reads it once to measure its encoded length. Returns the exhausted cursor of that read.
+    /// Adds a range, and reads it once to measure its encoded length. Returns the copy of `pages` that did this
+    /// read, which has no pages left.
     pub async fn add_range(&mut self, call: &Call, pages: Pages, items: Items) -> Result<Pages, Error> {
         let (mut measured, mut length) = (pages.clone(), 0);
         while let Some(pairs) = measured.next(call).await? {

@@ -30,7 +30,7 @@ const SORTED_PAGE_BYTES: usize = 128 << 10;
 pub(super) struct Pages {
     request: RangeRequest,
     snapshot: Snapshot,
-    /// The pass over the range in key order. It also finds `more` and `count`.
+    /// The pass over the range in key order. It also determines the response's fields `more` and `count`.
     scan: PartialRange,
     source: Source,
 }
@@ -39,16 +39,15 @@ pub(super) struct Pages {
 enum Source {
     /// Pages come directly from the scan.
     Ascending,
-    /// The first key and the number of pairs of each unread page, and how many pairs the `limit` still allows.
+    /// Pages are read from last to first.
     Descending {
+        /// The first key and the number of pairs of each unread page.
         pages: Vec<(Bytes, usize)>,
+        /// How many more pairs the request's `limit` allows.
         limit_left: usize,
     },
-    Sorted {
-        pairs: Rc<Vec<KeyValue>>,
-        position: usize,
-        needs_values: bool,
-    },
+    /// Pages are slices of `pairs`, which the gateway has sorted. The next page starts at `position`.
+    Sorted { pairs: Rc<Vec<KeyValue>>, position: usize, needs_values: bool },
 }
 
 impl Pages {
@@ -100,7 +99,7 @@ impl Pages {
             Source::Descending { pages, limit_left } => {
                 let Some((key, count)) = pages.pop().filter(|_| *limit_left > 0) else { return Ok(None) };
                 // The store may end its page earlier than in the first pass, because its scan also visits the keys that
-                // were created since then.
+                // were created after the first pass.
                 let page = RangeRequest { key, limit: count as i64, sort_order: 0, ..request.clone() };
                 let (mut scan, mut pairs) = (PartialRange::unread(&page, ReadStrategy::Paged), Vec::new());
                 while pairs.len() < count {

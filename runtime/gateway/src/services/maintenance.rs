@@ -23,7 +23,7 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 
-/// How long the writing of a snapshot may make no progress before the call fails.
+/// A `Snapshot` call fails if the member makes no progress in writing its snapshot for this long.
 const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Span = Span::millis(20);
@@ -122,13 +122,14 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
     })
 }
 
-/// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a leader,
-/// the backup contains what this member has applied, so data can be saved even from a cluster without a quorum.
+/// Sends a backup of this member's state, which includes every write that was acknowledged before the call. If there is
+/// no leader, the backup contains only what this member has applied. That way, data can be saved even from a cluster
+/// without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::MISSING_REQUEST)?;
     // Get the revision with a write, not a read. A member cannot take a snapshot of an empty log, and the write
     // adds a log entry.
-    let current = call.latest_revision(ExecutionMode::Write).await?;
+    let current = call.current_or_local_revision(ExecutionMode::Write).await?;
     if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
@@ -136,7 +137,8 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) =
         call.with_member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
-    // The remaining bytes. This is an upper bound, because the backup leaves out parts of the snapshot.
+    // The seal is the snapshot's descriptor. Its length is only an upper bound on the bytes that remain to be sent,
+    // because the backup leaves out parts of the snapshot.
     let mut remaining = snapshot.seal.length;
     let send = async |blob: Bytes, remaining_bytes: u64| {
         let header = call.header(snapshot.revision);

@@ -132,7 +132,7 @@ async fn unary<Q: Message + Default, R: Message>(
     Ok(())
 }
 
-/// Serves a unary method whose handler sends the reply itself.
+/// Serves a unary method whose reply may be long. The handler sends the reply itself, so it can send it in parts.
 async fn long_unary<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
@@ -140,8 +140,8 @@ async fn long_unary<Q: Message + Default>(
     serve(&call, decode(call.request().await?)?).await
 }
 
-/// Like [`long_unary`], but first counts the operations. An encoded operation can be as short as two bytes, but takes
-/// over a hundred bytes once it is decoded.
+/// Like [`long_unary`], but checks the number of operations before decoding the transaction. An encoded operation can
+/// be as short as two bytes, but takes over a hundred bytes once it is decoded.
 async fn transaction<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
@@ -178,8 +178,8 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The result of each operation in a reply of the store. If the first reply was lost and the session has kept only its
-/// brief form, the request counts as timed out.
+/// The result of each operation in a reply of the store. A retried request gets a [`Reply::Brief`], without results, if
+/// the original reply was too long for the session to cache. Such a request is reported as timed out.
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),

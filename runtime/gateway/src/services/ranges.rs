@@ -1,4 +1,4 @@
-//! Range reads. etcd returns a range in one response, however long it is.
+//! Range reads. etcd returns a range in one response, no matter how many keys the range has.
 //!
 //! The store returns a page of limited size, and the key to continue from. So a long range is read in pages, all at the
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
@@ -7,7 +7,7 @@
 //! The store can sort only what fits into one reply. So the store sorts a range only if the request has a `limit` and
 //! the result fits. The gateway sorts all other ranges.
 //!
-//! A response with several pages is never held in memory: see [`super::long_ranges`].
+//! A response with several pages is encoded and sent page by page: see [`super::long_ranges`].
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
@@ -32,9 +32,10 @@ pub(super) enum ReadStrategy {
     SingleRequest,
     /// Like `SingleRequest`, in a transaction that may touch any number of keys.
     LargeRequest,
+    /// In pages, up to the request's `limit`.
     Paged,
     /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result. The keys are counted
-    /// in later requests, so that the first request contains a long key only once.
+    /// in later requests, because a count would repeat the range's bounds and could make the first request too large.
     SortInGateway,
 }
 
@@ -168,7 +169,8 @@ impl Snapshot {
         Self { revision, changes: 0 }
     }
 
-    /// The snapshot for `request`. A range with an explicit revision does not see its own transaction's writes.
+    /// The snapshot at which `request` is read: `self`, unless the request names a revision. A range with an explicit
+    /// revision does not see its own transaction's writes.
     pub fn of(self, request: &RangeRequest) -> Self {
         if request.revision > 0 { Self::at(Revision(request.revision.cast_unsigned())) } else { self }
     }
@@ -234,6 +236,7 @@ pub(super) fn memory_of(pair: &KeyValue) -> usize {
 }
 
 impl PartialRange {
+    /// A range of which nothing has been read or counted yet.
     pub fn unread(request: &RangeRequest, strategy: ReadStrategy) -> Self {
         let first_key = |is_needed: bool| is_needed.then(|| request.key.clone());
         let next_count_key = first_key(request.count_only || needs_count(request));
@@ -245,8 +248,8 @@ impl PartialRange {
         if request.count_only {
             return self.add_count(reply, found);
         }
-        // If the continuation key takes up most of the page, copy the pairs out. Otherwise they would pin a buffer much
-        // larger than the bytes they are charged for.
+        // If the continuation key takes up most of the page, copy the pairs out. Otherwise the pairs would keep the
+        // whole reply in memory, which is much larger than the memory that is accounted for them.
         let keep = if found.next.len() > reply.len() / 2 { copy_of } else { std::convert::identity };
         self.response.kvs.extend(found.pairs.items().map(|pair| keep(key_value(reply, pair))));
         self.returned += found.count;
@@ -309,7 +312,7 @@ impl PartialRange {
         Ok(())
     }
 
-    /// Whether more pages remain to be read. An unfinished count alone does not make a range long.
+    /// Whether more pages of pairs remain to be read. Whether keys remain to be counted does not matter here.
     pub fn is_long(&self) -> bool {
         self.next_read_key.is_some()
     }
@@ -322,7 +325,7 @@ impl PartialRange {
         snapshot: Snapshot,
     ) -> Result<Vec<KeyValue>, Error> {
         let (mut charged_pairs, mut charged_bytes) = (0, 0);
-        // Reserve memory up front only without a limit or filter, when the key count predicts the result size.
+        // Reserve memory up front only if there is no limit or filter. Only then is the key count the result's size.
         let (mut may_reserve, mut reserved_bytes) = (request.limit <= 0 && !is_filtered(request), 0);
         while self.read_page(call, request, snapshot).await? {
             if std::mem::take(&mut may_reserve) && self.is_long() {
@@ -353,8 +356,8 @@ impl PartialRange {
         Ok(bytes)
     }
 
-    /// If the gateway holds many more pairs than the limit, keeps only the first ones in the requested order. Returns
-    /// whether it has done so.
+    /// If the gateway holds at least twice as many pairs as the limit, keeps only the first `limit` pairs in the
+    /// requested order. Returns whether any pairs were dropped.
     fn drop_beyond_limit(&mut self, request: &RangeRequest) -> bool {
         let (pairs, limit) = (&mut self.response.kvs, request.limit.max(0) as usize);
         if limit == 0 || pairs.len() / 2 < limit || truncates_before_sort(request) {
@@ -374,6 +377,7 @@ impl PartialRange {
         self.response
     }
 
+    /// Applies the request's sort order, `limit` and `keys_only` to the pairs.
     fn arrange(&mut self, request: &RangeRequest) {
         if truncates_before_sort(request) {
             self.response.kvs.truncate(request.limit as usize + 1);

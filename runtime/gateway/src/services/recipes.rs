@@ -1,4 +1,4 @@
-//! Runs a [recipe](iosdb_store::recipes) of the store inside a call.
+//! Runs a [recipe](iosdb_store::recipes), such as the state machine of a lock or an election, inside an etcd call.
 
 use super::results;
 use crate::{
@@ -22,13 +22,13 @@ const RETRY_DELAY: Span = Span::millis(100);
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
 
-/// Drives a recipe that sends one request at a time. Dropping the driver releases the recipe, so a call that fails or
-/// is cancelled while it waits leaves no key behind.
+/// Drives a recipe that sends one request at a time. Dropping the driver makes the recipe release its key, so a call
+/// that fails or is cancelled while it waits leaves no key behind.
 pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,
     outputs: Vec<RecipeOutput>,
-    /// The two ids of the open watch: the recipe's and the node's.
+    /// The open watch: its id in the recipe, and the id of its request to the node.
     watch: Option<(WatchId, RequestId)>,
     releases_on_drop: bool,
 }
@@ -40,7 +40,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         driver
     }
 
-    /// Ends the recipe without releasing it, so its key stays for the client.
+    /// Ends the recipe without releasing its key, which the client then owns.
     pub fn finish_without_release(mut self) {
         self.releases_on_drop = false;
     }

@@ -27,14 +27,16 @@ use std::collections::{BTreeSet, VecDeque};
 /// Maximum total number of compares and operations in a transaction, including its nested transactions.
 const PARTS_MAX: usize = 1 << 16;
 
-/// Refuses an encoded transaction with more than [`PARTS_MAX`] parts.
+/// Refuses a transaction with more than [`PARTS_MAX`] compares and operations, before its protobuf message is decoded.
 pub(super) fn check_encoded(request: &[u8]) -> Result<(), Error> {
+    // The protobuf field numbers of `TxnRequest.compare` and `RequestOp.request_txn`.
     const COMPARE: u32 = 1;
     const NESTED: u32 = 4;
+    // Each part takes at least two bytes, so a short request needs no scan.
     let (mut transactions, mut parts) = (Vec::from_iter((request.len() > 2 * PARTS_MAX).then_some(request)), 0);
     while let Some(transaction) = transactions.pop() {
-        for (tag, part) in nested_messages(transaction) {
-            let nested = nested_messages(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
+        for (tag, part) in length_delimited_fields(transaction) {
+            let nested = length_delimited_fields(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
             transactions.extend(nested.map(|(_, transaction)| transaction));
             parts += 1;
         }
@@ -43,7 +45,7 @@ pub(super) fn check_encoded(request: &[u8]) -> Result<(), Error> {
 }
 
 /// The length-delimited fields of a message with their tags, up to the first malformed field.
-fn nested_messages(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+fn length_delimited_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         loop {
             let (tag, wire_type) = decode_key(&mut message).ok()?;
@@ -61,9 +63,9 @@ fn nested_messages(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 /// Validates a transaction. Returns whether it might both put and delete the same key. etcd accepts such an overlap in
 /// some cases. `list_max` is the maximum number of compares, and of operations in each branch.
 pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, Error> {
-    // Two extra operations: the transaction itself, and the marker that allows a large request.
+    // The store gets up to two extra operations: the transaction itself, and `Operation::AllowLarge`.
     let count = 2 + check_operations(transaction, list_max)?;
-    // The next check compares each put with each deletion, so limit the number of operations first.
+    // `check_writes` compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
@@ -157,7 +159,8 @@ pub(super) fn has_writes(transaction: &TxnRequest) -> bool {
     })
 }
 
-/// The request for the store, and how it is executed. `compacted` is the revision of the last compaction, or -1.
+/// Returns the execution mode and the encoded request for the store. `has_overlap` is the result of [`check`].
+/// `compacted` is the revision of the last compaction, or -1.
 pub(super) fn encode(
     transaction: &TxnRequest,
     has_overlap: bool,
@@ -229,8 +232,8 @@ fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
         store::Compare { keys, relation, target: Target::Version(u64::MAX) }
     };
-    // In etcd, a compare with an unknown relation is true, unless it compares the value of a missing key. With an
-    // unknown target, the two sides count as equal.
+    // In etcd, a compare with an unknown relation is true, unless it compares the value of a missing key. If the
+    // target of a compare is unknown, its two sides count as equal.
     match (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target)) {
         (Err(_), Ok(CompareTarget::Value)) => return store::Compare { keys, ..store::Compare::present(b"") },
         (Err(_), _) => return always(true),
@@ -335,6 +338,7 @@ impl Decoder<'_> {
 }
 
 impl PartialTxn {
+    /// Whether key-value pairs remain to be read, so that the response must be sent as a [`LongMessage`].
     pub fn is_long(&self) -> bool {
         !self.unread.is_empty()
     }
@@ -351,7 +355,8 @@ impl PartialTxn {
     }
 }
 
-/// `position` counts the operations as in [`PartialTxn::unread`].
+/// Builds the response to a transaction, and fills in its unread pairs. `position` is the position of the next
+/// operation, counted as in [`PartialTxn::unread`].
 async fn long_transaction(
     call: &Call,
     mut transaction: TxnResponse,
@@ -406,8 +411,8 @@ pub(super) async fn long_operation(
     Ok(message)
 }
 
-/// Gives each inner response a header with just one field: the store's revision after that operation. A client can then
-/// watch from just after a read's revision, and still sees the later writes of the same transaction. `revision` is the
+/// Gives each inner response a header with just one field: the store's revision after that operation. So a client that
+/// watches from just after a read's revision still sees the later writes of the same transaction. `revision` is the
 /// revision after the whole transaction.
 fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
@@ -419,8 +424,8 @@ fn add_headers(response: &mut TxnResponse, revision: Revision) {
     }
 }
 
-/// Collects the header of each operation in order, with whether the operation changed a key. As in etcd, the
-/// header of a nested transaction stays empty.
+/// Collects the header of each operation in order, together with a flag that says whether the operation changed a key.
+/// As in etcd, the header of a nested transaction stays empty.
 fn collect_headers<'r>(response: &'r mut TxnResponse, headers: &mut Vec<(&'r mut Option<ResponseHeader>, bool)>) {
     for operation in &mut response.responses {
         match &mut operation.response {

@@ -1,4 +1,5 @@
-//! The service `Undo`. A call plans and writes page by page, and returns a cursor when its time is up.
+//! The service `Undo`, which reverts keys to an earlier state. A call repeatedly plans one page of steps and applies
+//! that page. When its time is up, the call returns a cursor from which the client can continue.
 
 use crate::{
     calls::Call,
@@ -18,7 +19,7 @@ const CALL_TIME: Span = Span::millis(300);
 const LISTED_STEPS_MAX: u64 = 100;
 /// A listed key or value is truncated to this many bytes.
 const LISTED_BYTES_MAX: usize = 4 << 10;
-/// The memory for the applier's index and request is at most this multiple of the size of a page.
+/// The [`Applier`] needs at most this multiple of a page's size as memory, for its list of steps and its request.
 const MEMORY_FACTOR: usize = 4;
 
 pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
@@ -69,8 +70,8 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         }
         for step in applier.steps() {
             counts.add(step.action);
-            let number = if step.action.writes() { counts.written() } else { counts.left_alone() };
-            if number <= LISTED_STEPS_MAX {
+            let steps_of_kind = if step.action.writes() { counts.written() } else { counts.left_alone() };
+            if steps_of_kind <= LISTED_STEPS_MAX {
                 let step = listed_step(step);
                 call.charge_memory(step.key.len() + step.value.len());
                 steps.push(step);

@@ -5,9 +5,9 @@
 //! no write that completed before the watch was requested. A member without a leader serves watches from its own state,
 //! as in etcd.
 //!
-//! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions. A
-//! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
-//! temporarily, the gateway reopens the watch at the revision where it stopped.
+//! The member sends the events of each watch in order, and reports its progress. The gateway forwards the events of a
+//! revision only when it has all of them. A progress notification for a revision is sent only after every event up to
+//! that revision. If the member refuses a watch temporarily, the gateway reopens the watch where the events stopped.
 
 use super::{decode, key_value, keys, request};
 use crate::{
@@ -35,33 +35,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The watch id in a response that concerns no single watch: the progress of the whole stream, or a refused creation.
 const NO_WATCH: i64 = -1;
-/// The delay before reopening a watch, or before retrying a read of the current revision. The delay of a watch doubles
-/// with each refusal, up to [`BACKOFF_MAX`].
+/// The delay before reopening a watch, or before retrying a read of the current revision. The delay before reopening
+/// doubles with each refusal of the watch, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
 const BACKOFF_MAX: Span = Span::secs(2);
 
 /// One watch of a stream.
 struct StreamWatch {
-    /// The id of the watch at the node; `None` while it waits to be reopened.
+    /// The id of the watch at the member; `None` while the watch waits to be reopened.
     tag: Option<RequestId>,
     reopen_at: Time,
     backoff: Span,
+    /// The encoded [`Watch`] request, which is sent to the member each time the watch is opened.
     payload: Bytes,
     start_revision: Revision,
     /// Every event before this revision was sent.
     next_revision: Revision,
-    /// The last revision that was reported to the client. If the client resumes the watch, it starts no later than the
-    /// following revision.
+    /// The last revision that was reported to the client. If the client resumes the watch, the new watch starts no
+    /// later than the following revision.
     reported_revision: Revision,
-    /// Bytes of events received from the member that the gateway has not yet returned to it as credit.
+    /// Flow control: the bytes of events received since the gateway last granted the member credit to send more.
     consumed_bytes: u32,
     /// The events of `next_revision` received so far, if they arrive in several parts. They are held back even if the
     /// client accepts fragments, because no message of another watch may come between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     wants_fragments: bool,
-    /// The revision that this watch must reach before a progress request is answered. Usually it is the member's
-    /// revision at the time of the request. `None` if no request is pending.
+    /// The revision that this watch must reach before a progress request is answered. Usually the target is the
+    /// member's revision at the time of the request. `None` if no request is pending.
     progress_target: Option<Revision>,
     /// Whether to send the client a progress notification when the member reports this watch's progress.
     is_notification_due: bool,
@@ -225,14 +226,14 @@ impl WatchStream<'_> {
     }
 
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
-    /// read. A learner serves no such read. There the call fails, so that the client moves to another member.
+    /// read. A learner cannot serve this read, so on a learner the call fails, and the client moves to another member.
     async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
             // Returning an error ends all watches of the stream. So a failed read is retried, unless this member is a
             // learner or the caller is denied.
             let revision = loop {
-                match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
+                match self.call.current_or_local_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
                     Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER || error.is_denial() => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
@@ -312,8 +313,8 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Handles the end of a watch at the member. Reopens the watch with backoff, unless it is compacted, denied
-    /// or invalid, or the member is overloaded or has too many watches.
+    /// Handles the end of a watch at the member. The watch is canceled if its revision is compacted, if it is denied
+    /// or invalid, or if the member is overloaded or has too many watches. Otherwise it is reopened with backoff.
     async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.id_by_tag.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");
@@ -387,7 +388,7 @@ impl WatchStream<'_> {
     /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.with_member(|member| member.status.revision);
-        // A client may send thousands of requests at once, so a repeated one must not visit the watches.
+        // A client may send thousands of requests at once, so a repeated request must not iterate over the watches.
         let is_repeated = self.pending_progress.is_some() && self.requested_revision == revision;
         if is_repeated || self.start_revisions.last().is_some_and(|(start, _)| *start > revision.next()) {
             return;
@@ -439,8 +440,8 @@ impl WatchStream<'_> {
 }
 
 impl StreamWatch {
-    /// The bytes that the call is charged for this watch. The node also counts its open watches, but a refused watch
-    /// that waits to be reopened exists only here.
+    /// The bytes that the call is charged for this watch. The member's own limit on watches is not enough, because the
+    /// member does not know of a refused watch that waits to be reopened.
     fn memory(&self) -> usize {
         size_of::<Self>() + self.payload.len()
     }
@@ -494,7 +495,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
     }
 }
 
-/// The encoding of a response that has only these events.
+/// Converts the store's events in `payload` to an encoded `WatchResponse` in which only the field `events` is set.
 fn encode_events(payload: &Bytes) -> Bytes {
     let events = List::<Event<'_>>::new(payload).items().map(|event| event_of(payload, &event)).collect();
     WatchResponse { events, ..Default::default() }.encode_to_vec().into()

@@ -1,14 +1,14 @@
-//! The gateway's only path to the cluster: local connections to the node of its member.
+//! The gateway's only path to the cluster: in-memory (*local*) connections to the node in the same process.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
 //! so the pool grows with the load. When the pool is exhausted, requests are refused. A request may have to wait for
 //! earlier requests of its session. So a busy session serves only one [tenant](iosdb_core::fair), and does not mix
-//! urgent requests with ordinary ones. The first session is kept for urgent requests, so that leases are kept alive and
-//! health checks answered under any load.
+//! urgent requests with ordinary ones. The first session is reserved for urgent requests, so that leases are kept alive
+//! and health checks are answered under any load.
 //!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
-//! either: each call has a [connection](watch_connection) for its watches, so that the node can pause all of them
-//! together.
+//! either: each call (RPC) has its own [connection](watch_connection) for its watches, so that the node can pause all
+//! watches of the call together.
 
 mod session;
 
@@ -39,7 +39,7 @@ pub(crate) fn watch_connection(call: CallId) -> ConnectionId {
 }
 
 /// Whether a local connection belongs to a session.
-pub(crate) fn is_of_session(connection: ConnectionId) -> bool {
+pub(crate) fn belongs_to_session(connection: ConnectionId) -> bool {
     connection.0 >= DIRECT_CONNECTION.0 + CONNECTION_IDS_PER_SESSION
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct StoreRequest {
 pub(crate) struct Sessions {
     pool: Vec<Session>,
     /// For each session: the tenant of its last request, and whether that request was urgent.
-    uses: Vec<(Tenant, bool)>,
+    tenant_and_urgency: Vec<(Tenant, bool)>,
     limits: Limits,
     reached_limits: ReachedLimits,
     seed: u64,
@@ -66,13 +66,14 @@ pub(crate) struct Sessions {
     /// The tenant and the size of each large request that has no outcome yet. This memory is counted here, not per
     /// call, because a request stays in its session after its call is cancelled.
     large_requests: BTreeMap<RequestId, (Tenant, usize)>,
+    /// The total size of `large_requests` for each tenant.
     large_bytes: Shares,
 }
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        let (pool, uses, outbox, large_requests, large_bytes) = Default::default();
-        Self { pool, uses, limits, reached_limits, seed, outbox, large_requests, large_bytes }
+        let (pool, tenant_and_urgency, outbox, large_requests, large_bytes) = Default::default();
+        Self { pool, tenant_and_urgency, limits, reached_limits, seed, outbox, large_requests, large_bytes }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -87,7 +88,7 @@ impl Sessions {
         }
     }
 
-    /// Sends a request on a connection without a session, and without retries.
+    /// Sends a request on `connection`, bypassing the sessions. The request is not retried.
     pub fn send(&mut self, connection: ConnectionId, request: ClientRequest) {
         self.notify(Input::Client { connection, request });
     }
@@ -116,15 +117,16 @@ impl Sessions {
             let why = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
             return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
+        // An ordinary request goes to session 1 by preference. Using a later session counts as reaching the limit.
         self.reached_limits.record("session_requests_max", !is_urgent && index > 1);
         for new_index in self.pool.len() as u64..=index as u64 {
             let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTION_IDS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
-        self.uses.resize(self.pool.len(), Default::default());
-        self.uses[index] = (tenant, is_urgent);
-        // The request's own `is_urgent` has only chosen the session. The flag of `Submit` means something else:
-        // priority within the session. Only lease refreshes get that priority.
+        self.tenant_and_urgency.resize(self.pool.len(), Default::default());
+        self.tenant_and_urgency[index] = (tenant, is_urgent);
+        // `StoreRequest::is_urgent` only selects the session. `is_urgent` in `ClientInput::Submit` gives a request
+        // priority within its session, and only lease refreshes get that priority.
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
@@ -135,7 +137,7 @@ impl Sessions {
     /// that a light load uses few sessions.
     fn choose(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
         let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
-        let has_same_tenant_and_urgency = |index: &usize| self.uses[*index] == (tenant, is_urgent);
+        let has_same_tenant_and_urgency = |index: &usize| self.tenant_and_urgency[*index] == (tenant, is_urgent);
         let accepts_request = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
         let first = if is_urgent { URGENT_SESSION } else { URGENT_SESSION + 1 };
         let candidates = first..self.pool.len().max(first);
@@ -157,15 +159,15 @@ impl Sessions {
         }
     }
 
-    /// The node has closed a connection.
+    /// Called when the node has closed a connection.
     pub fn handle_close(&mut self, now: Time, connection: ConnectionId) {
         if let Some(index) = self.index_of(connection) {
             self.pool[index].handle_close(now, &mut self.outbox);
         }
     }
 
-    /// The index of the session that currently uses `connection`. A late response on an earlier connection must be
-    /// discarded.
+    /// The index of the session that currently uses `connection`. `None` for an earlier connection of a session, so
+    /// that late responses on such a connection are discarded.
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
         let index =
             (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION).checked_sub(1)? as usize;

@@ -1,10 +1,11 @@
-//! One session. It runs the same state machine as a remote client, over an in-memory connection. So retries,
-//! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to etcd clients too.
+//! One session of the gateway. It runs the same state machine as a remote client, over an in-memory connection. So
+//! retries, exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to etcd clients
+//! too.
 //!
-//! Below, "the client" is that state machine. Its only endpoint is the node of this member, so it need not verify the
-//! cluster. If another member leads, the node forwards the requests, because the connection
-//! [is local](ConnectionId::is_local). Without a leader, or if a forwarded request is lost, the client retries until
-//! the deadline.
+//! Below, "the client" is that state machine. The client's only endpoint is the node in the same process, so the client
+//! need not verify which cluster it has reached. If another member is the leader, the node forwards the requests to
+//! that member, as it does for every [local connection](ConnectionId::is_local). If there is no leader, or if a
+//! forwarded request is lost, the client retries until the deadline.
 
 use crate::ids::RequestId;
 use iosdb_core::{
@@ -41,7 +42,7 @@ pub(super) struct Session {
 impl Session {
     /// Creates a session, which registers with the cluster at its first write.
     pub fn new(connection: ConnectionId, seed: u64, now: Time) -> Self {
-        // A local request needs no frame, so only the limits of the gateway and of the store apply to its length.
+        // A local request is not encoded into a network frame, so only the gateway and the store limit its length.
         let options = ClientOptions { payload_max: usize::MAX, ..ClientOptions::default() };
         let client = Client::new(vec!["this node".to_owned()], options, seed, now);
         Self { client, connection, is_connected: false, inputs: VecDeque::new(), outputs: Vec::new() }

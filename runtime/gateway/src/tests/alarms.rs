@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::message::Storage;
 use iosdb_store::{Limits, Store};
 
-/// Makes a request about the member with id 3. Returns the member and the type of each alarm in the reply.
+/// Sends an `Alarm` request for the member with id 3. Returns the member id and the type of each alarm in the reply.
 fn call(world: &mut World, action: AlarmAction, alarm: AlarmType) -> Result<Vec<(u64, AlarmType)>, CodeAndText> {
     let request = AlarmRequest { action: action.into(), member_id: 3, alarm: alarm.into() };
     let response: AlarmResponse = world.call("/etcdserverpb.Maintenance/Alarm", &request)?;
@@ -42,7 +42,8 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
     let [mut above_quota, mut disk_full] = [World::new(), World::new()];
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");
-    // A full disk accepts no writes, so a request to list alarms must not wait for a write.
+    // Listing alarms normally goes through the log, like a write. A full disk accepts no writes, so in that case the
+    // request must be answered without the log.
     (disk_full.storage, disk_full.stalled_requests) = (Storage::Full, Some(Vec::new()));
     for mut world in [above_quota, disk_full] {
         assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));

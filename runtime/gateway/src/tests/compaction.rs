@@ -34,7 +34,7 @@ fn old_revisions_are_compacted_unless_the_history_is_small() {
 }
 
 #[test]
-fn history_is_limited_to_the_memory_unused_by_the_state() {
+fn history_is_limited_to_the_memory_that_the_current_state_leaves_free() {
     let mut world = world_with(Retention { time: Span::ZERO, small_bytes: 0, store_bytes: 100_000 });
     write_for(&mut world, 300);
     assert!((85..=100).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));

@@ -54,7 +54,7 @@ impl Http2Client {
         }
     }
 
-    /// Sends a request, but not the end of its body.
+    /// Sends a request, but not the end of its body. `line` has the method and the path, such as `GET /metrics`.
     fn begin(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> (ResponseFuture, SendStream<Bytes>) {
         let (method, path) = line.split_once(' ').unwrap();
         let request = Request::builder().method(method).uri(format!("https://10.0.0.1:2379{path}"));
@@ -72,6 +72,7 @@ impl Http2Client {
         response
     }
 
+    /// Returns the status and headers of a response. Its body is still to be read.
     fn head(&mut self, response: ResponseFuture) -> Response<RecvStream> {
         self.run();
         let Poll::Ready(response) = pin!(response).poll(&mut context()) else { panic!("there is no response") };
@@ -174,7 +175,7 @@ fn truncated_request_is_not_served() {
 fn driver_requests_are_limited_per_connection() {
     let mut client = Http2Client::new();
     let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
-    assert_eq!(client.round_trip("POST /v3/kv/put", &[], PUT).0, 200, "calls bypass the driver's queue");
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[], PUT).0, 200, "etcd calls bypass the driver's queue");
     assert_eq!([(); 4].map(|()| client.refuse_requests()), [32, 32, 6, 0]);
 }
 

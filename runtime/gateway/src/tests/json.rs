@@ -138,7 +138,7 @@ fn errors_have_the_status_of_their_code() {
     assert_eq!(status, 403, "a cross-origin request is refused");
 }
 
-/// The lines of a chunked body. Each chunk must be exactly one line, because clients rely on it.
+/// Parses the JSON lines of a chunked body. Asserts that each chunk is exactly one line, because clients rely on that.
 fn lines(mut body: &str) -> Vec<Value> {
     let mut lines = Vec::new();
     while let Some((size, rest)) = body.split_once("\r\n").filter(|(size, _)| *size != "0") {
@@ -201,7 +201,7 @@ fn requests_have_limits_in_size_and_time() {
     assert_eq!(deadline(&client), Some(Span::secs(10)));
     client.world.wait(Span::secs(1));
     client.send("POST /v3/watch HTTP/1.1\r\n");
-    assert_eq!(deadline(&client), Some(Span::secs(9)), "the first timeout starts on connecting");
+    assert_eq!(deadline(&client), Some(Span::secs(9)), "the first timeout starts when the client connects");
     client.send("Host: h\r\nContent-Length: 2\r\n\r\n{}");
     assert_eq!(deadline(&client), None, "no timeout while the request is being served");
     let mut client = JsonClient::new();
@@ -222,6 +222,8 @@ fn a_long_event_is_one_line() {
     assert_eq!(response["result"]["events"][0]["kv"]["value"], "A".repeat(8000));
 }
 
+/// A body with many JSON objects is expensive to decode. The gateway refuses a body with too many objects, and delays
+/// further complex bodies after a large one.
 #[test]
 fn complex_bodies_are_bounded_in_size_and_rate() {
     let mut client = JsonClient::new();

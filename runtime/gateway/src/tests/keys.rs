@@ -109,7 +109,8 @@ fn sort_applies_before_limit() {
 #[test]
 fn large_range_is_read_in_pages() {
     let mut world = World::new();
-    // First write more bytes than fit into one reply, and then more keys than one read visits.
+    // The range first gets more bytes than fit into one reply of the store, and later more keys than the store visits
+    // in one read.
     (0..5).for_each(|number| _ = world.put(&format!("long{number}"), &"v".repeat(1 << 19)));
     let response = world.range(&all()).unwrap();
     assert_eq!((response.kvs.len(), response.count, response.more), (5, 5, false));

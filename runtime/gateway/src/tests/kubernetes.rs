@@ -1,8 +1,8 @@
 //! The requests of a Kubernetes API server, and the answers that it relies on.
 //!
 //! The API server creates, changes and deletes an object by a transaction that compares the object's last revision. It
-//! reads lists in pages that all have the same revision, watches from that revision on, and takes turns with other API
-//! servers to compact the history.
+//! reads all pages of a list at the same revision, and then starts a watch just after that revision. It also takes
+//! turns with other API servers to compact the history.
 
 use super::{World, bytes, failure, keys::keys};
 use crate::{
@@ -19,10 +19,11 @@ use crate::{
 };
 use iosdb_core::Span;
 
+/// The key range of all pods: its first key and its exclusive end.
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 
 /// Executes `then` if the key's `target` field equals `expected`. Otherwise, reads the key.
-fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetUnion, then: Request) -> TxnResponse {
+fn txn_if(world: &mut World, key: &str, target: CompareTarget, expected: TargetUnion, then: Request) -> TxnResponse {
     let (result, key) = (CompareResult::Equal as i32, bytes(key));
     let compare =
         Compare { result, target: target as i32, key: key.clone(), target_union: Some(expected), ..Default::default() };
@@ -35,7 +36,7 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetU
 /// revision of the write. If the comparison fails, returns the object's `mod_revision` as the error.
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
-    let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);
+    let response = txn_if(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);
     write_result(&response)
 }
 
@@ -48,7 +49,7 @@ fn write_result(response: &TxnResponse) -> Result<i64, i64> {
 
 fn delete(world: &mut World, key: &str, revision: i64) -> Result<i64, i64> {
     let delete = Request::RequestDeleteRange(DeleteRangeRequest { key: bytes(key), ..Default::default() });
-    write_result(&commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), delete))
+    write_result(&txn_if(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), delete))
 }
 
 fn page(world: &mut World, from: &str, revision: i64) -> Result<RangeResponse, super::CodeAndText> {
@@ -112,7 +113,7 @@ fn api_servers_take_turns_to_compact() {
     let claim_turn = |world: &mut World, version| {
         let put = PutRequest { key: bytes("compact_rev_key"), value: bytes("1"), ..Default::default() };
         let union = TargetUnion::Version(version);
-        commit(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
+        txn_if(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
     };
     assert!(claim_turn(&mut world, 0));
     assert!(!claim_turn(&mut world, 0), "another API server came first");
@@ -139,6 +140,7 @@ fn event_objects_expire_with_their_lease() {
     assert_eq!(keys(&world.range(&events).unwrap()), ["/registry/events/f"]);
 }
 
+/// The API server sends progress requests only if the version of etcd is recent enough.
 #[test]
 fn reported_version_enables_progress_requests() {
     let mut world = World::new();

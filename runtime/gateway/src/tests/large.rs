@@ -188,7 +188,7 @@ fn a_long_key_is_read_with_a_filter_or_a_limit() {
 }
 
 #[test]
-fn lease_lists_all_keys_beyond_the_reply_limit() {
+fn all_keys_of_a_lease_are_listed_even_if_they_exceed_one_reply() {
     let mut world = world_with(3, 1);
     let (lease, keys) = (LeaseId(7), (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>());
     let mut write = |operation| world.execute(Access::Write, &encode_list(&[operation])).unwrap();
@@ -236,6 +236,8 @@ fn sorted_ranges_of_different_users_do_not_wait_for_each_other() {
     assert_eq!(world.call::<RangeResponse>("/etcdserverpb.KV/Range", &sorted).unwrap().kvs.len(), 100_000);
 }
 
+/// Each user may use a small guaranteed share of the request memory even while that memory is full. These shares must
+/// not add up without bound.
 #[test]
 fn guaranteed_shares_of_many_users_have_a_bounded_sum() {
     let mut world = World::new();

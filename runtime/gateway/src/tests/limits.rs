@@ -14,7 +14,8 @@ use iosdb_store::{Operation, encode_list};
 
 pub(super) const MIB: usize = 1 << 20;
 
-/// Writes a key directly to the store. A put through the test's client could hang, as some tests block its replies.
+/// Writes a key directly to the store. A put through the test's client could hang, because in some tests that client
+/// receives no replies.
 pub(super) fn put(world: &mut World, key: &str, length: usize) {
     let value = vec![b'v'; length];
     world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)])).unwrap();
@@ -39,7 +40,7 @@ fn events_that_a_client_does_not_read_count_as_memory_and_pause_its_watches() {
     world.run();
     assert!(world.watches.len() == 8 && memory(&world) < MIB);
     (0..20).for_each(|_| put(&mut world, "a", MIB));
-    assert!((4 * MIB..9 * MIB).contains(&memory(&world)), "only the first events have left the node");
+    assert!((4 * MIB..9 * MIB).contains(&memory(&world)), "the gateway holds only the first few events");
     world.gateway.disconnect(CONNECTION);
     world.run();
     assert!(world.gateway.memory() == 0 && world.watches.is_empty());
@@ -55,7 +56,7 @@ fn a_body_that_is_still_arriving_counts_as_memory() {
         world.gateway.receive(ConnectionId(9), &[b' '; MIB / 16]);
         world.run();
     }
-    assert!((MIB + 1..MIB + 1024).contains(&world.gateway.memory()), "the head counts too");
+    assert!((MIB + 1..MIB + 1024).contains(&world.gateway.memory()), "the HTTP header counts too");
     assert_eq!(memory(&world), 0);
 }
 
@@ -96,7 +97,7 @@ fn ping_flood_meets_backpressure() {
         world.gateway.receive(ConnectionId(9), &PING.repeat(1000));
         world.gateway.turn(world.now, world.member());
         sent += 17_000;
-        assert!(sent < 2 * MIB, "the gateway never stops accepting input");
+        assert!(sent < 2 * MIB, "the gateway should have stopped accepting input by now");
     }
     assert!(!world.gateway.take_output(ConnectionId(9)).is_empty());
     world.gateway.turn(world.now, world.member());
@@ -112,7 +113,7 @@ fn oversized_reply_fails_only_its_call() {
     let too_long = "limit `clients_memory` in `ios_limit_refusals_total`: the reply needs more than 2 MiB; \
                     set a limit to read fewer keys at once";
     let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..range("\0") };
-    assert_eq!(world.range(&by_value), failure(Code::ResourceExhausted, too_long), "it is sorted in memory");
+    assert_eq!(world.range(&by_value), failure(Code::ResourceExhausted, too_long), "sorting needs all values");
     let operation =
         |_| RequestOp { request: Some(Request::RequestRange(RangeRequest { limit: 1, ..by_value.clone() })) };
     let transaction = TxnRequest { success: (0..4).map(operation).collect(), ..Default::default() };
@@ -169,6 +170,7 @@ fn refusals_are_counted_by_their_limit() {
     assert_eq!(counts.collect::<Vec<_>>(), [("calls_max", 1), ("max_request_bytes", 2), ("max_txn_ops", 1)]);
 }
 
+/// When memory is short, the server *sheds* load: it aborts streams of a connection to free their buffers.
 #[test]
 fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     let mut world = World::new();
@@ -188,6 +190,7 @@ fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     assert!(modest.next::<PutResponse>(&mut world).is_some());
 }
 
+/// The *parts* of a transaction are its compares and operations, including those of nested transactions.
 #[test]
 fn the_parts_of_a_transaction_are_counted_before_it_is_decoded() {
     let inner = TxnRequest { failure: vec![RequestOp::default(); 70_000], ..Default::default() };

@@ -200,6 +200,7 @@ fn waiter_reopens_a_refused_watch_unless_the_member_is_overloaded() {
     assert_eq!(world.store.get(b"m/b"), None);
 }
 
+/// The gateway's urgent session is reserved for lease keep-alives, so a lock request must use an ordinary session.
 #[test]
 fn lock_requests_leave_the_urgent_session_to_keep_alives() {
     let mut world = world();

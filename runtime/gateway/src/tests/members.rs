@@ -12,7 +12,7 @@ use iosdb_core::{
     Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Span, message::InForce,
 };
 
-/// The voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
+/// A roster (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
 pub(super) fn roster() -> Roster {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));
@@ -41,7 +41,7 @@ pub(super) fn apply(roster: &mut Roster, change: Change) {
     roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
 }
 
-/// The id of each member, followed by `?` for a learner.
+/// Concatenates the members' etcd ids (node id plus one). A `?` follows the id of a learner, as in `1234?`.
 fn ids(members: &[Member]) -> String {
     members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" })).collect()
 }
@@ -63,7 +63,7 @@ fn member_list_has_client_urls() {
 }
 
 #[test]
-fn member_add_requires_a_joined_learner() {
+fn member_add_requires_that_the_node_has_joined_as_a_learner() {
     let mut world = World::new();
     let (code, text) = add(&mut world, "http://h7:1", false).unwrap_err();
     assert!(

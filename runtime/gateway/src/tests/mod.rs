@@ -52,6 +52,7 @@ struct OpenWatch {
     is_response_due: bool,
 }
 
+/// A gateway between a test client and a fake node, which executes requests directly on a store.
 struct World {
     pub gateway: Gateway,
     pub store: Store,
@@ -160,8 +161,8 @@ impl World {
     }
 
     fn wait(&mut self, span: Span) {
-        // While requests are stalled, time advances in small steps, so that a session's inquiries about them are
-        // answered in time. Otherwise the session would reconnect.
+        // While requests are stalled, time advances in small steps, so that the node answers in time when a session
+        // asks whether its requests are still pending. Otherwise the session would reconnect.
         let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Span::millis(100) } else { span });
         while self.now < end {
             self.now = end.min(self.now + step);
@@ -354,7 +355,7 @@ impl World {
         self.run();
     }
 
-    /// Makes the node end all watches with this refusal. Returns their number.
+    /// Makes the node end all watches with this refusal. Returns the number of watches.
     fn refuse_watches(&mut self, refusal: &Refusal) -> usize {
         let watches = std::mem::take(&mut self.watches);
         for tag in watches.keys() {
@@ -379,7 +380,7 @@ impl World {
         self.gateway.connect(CONNECTION);
     }
 
-    /// Like [`World::set_limits`], but also replaces the client. Use it once the client has connected.
+    /// Like [`World::set_limits`], but also replaces the client. Use this method if the client has already connected.
     fn reconnect_with(&mut self, limits: Limits) {
         self.set_limits(limits);
         self.client = client::Client::new("http://h:2379");

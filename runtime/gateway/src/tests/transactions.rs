@@ -1,4 +1,4 @@
-//! Tests of transactions, and of the checks that refuse them before evaluation.
+//! Tests of transactions, and of the checks that refuse an invalid transaction before it is evaluated.
 
 use super::{CodeAndText, World, bytes, failure};
 use crate::{
@@ -65,6 +65,7 @@ fn absent_key_compares_as_zero_but_has_no_value() {
     };
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTarget::{Create, Lease, Mod, Value, Version};
+    // The key `x` is absent. Its version, revisions and lease count as 0, and every comparison of its value is false.
     for target in [Version, Create, Mod, Lease] {
         assert!(holds("x", target, Equal, None) && !holds("x", target, Greater, None), "{target:?}");
     }
@@ -80,7 +81,7 @@ fn absent_key_compares_as_zero_but_has_no_value() {
 }
 
 #[test]
-fn unknown_relations_and_targets_compare_as_in_etcd() {
+fn unknown_comparison_operators_and_targets_behave_as_in_etcd() {
     const UNKNOWN: i32 = 9;
     let mut world = World::new();
     world.put("a", "1");

@@ -191,17 +191,17 @@ fn idle_connection_times_out() {
     let mut world = World::new();
     let idle_deadline = |world: &World| world.gateway.deadline_of(CONNECTION);
     world.put("a", "1");
-    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "there is no call");
+    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "the timeout runs while no call is open");
     let mut watch = world.open("/etcdserverpb.Watch/Watch", &[]);
     let create = WatchCreateRequest { key: bytes("a"), ..Default::default() };
     watch.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     assert!(watch.next::<WatchResponse>(&mut world).unwrap().created);
-    assert_eq!(idle_deadline(&world), None, "a watch waits for events");
+    assert_eq!(idle_deadline(&world), None, "an open watch prevents the timeout");
     world.wait(Span::secs(600));
     let mut incomplete_call = world.open("/etcdserverpb.KV/Range", &[]);
     incomplete_call.send_bytes(vec![0, 0, 0, 0, 9, 1]);
     world.run();
-    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "a request is incomplete");
+    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "an incomplete request times out");
     // The client gets `GOAWAY` before the connection is closed.
     world.wait(Span::secs(300));
     assert!(world.gateway.retire(world.now, CONNECTION));
@@ -240,7 +240,7 @@ fn the_health_service_follows_readiness() {
 
 const GZIP: [(&str, &str); 1] = [("grpc-encoding", "gzip")];
 
-/// A compressed message with its prefix.
+/// Compresses a message, and adds the gRPC prefix: the compression flag and the length.
 fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(message).unwrap();

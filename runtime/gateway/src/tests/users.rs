@@ -41,6 +41,8 @@ fn world() -> World {
 }
 
 /// Reads a key with a token. Returns the caller of the read, and the read mode of the token's lookup, if any.
+/// A token is a secret, a dot, and the log index at which the token was issued. The token is *recent* if the member has
+/// not applied that index yet.
 fn read_with(world: &mut World, token: &str) -> (Caller, Option<ReadMode>) {
     world.requests.clear();
     let mut call = world.open("/etcdserverpb.KV/Range", &[("token", token)]);
@@ -132,11 +134,13 @@ fn the_monitoring_address_allows_few_streams() {
 
 #[test]
 fn the_request_of_an_open_stream_counts_as_memory() {
-    let name = LeaderRequest { name: vec![b'n'; 100_000].into() }.encode_to_vec();
+    let leader_request = LeaderRequest { name: vec![b'n'; 100_000].into() }.encode_to_vec();
     // `LeaderRequest` has its name in field 1. A watch request has its key in field 1 of a message that is itself
     // field 1. So a nested `LeaderRequest` has the encoding of a watch request.
-    let nested = LeaderRequest { name: name.clone().into() }.encode_to_vec();
-    for (path, request) in [("/v3electionpb.Election/Observe", &name), ("/etcdserverpb.Watch/Watch", &nested)] {
+    let watch_request = LeaderRequest { name: leader_request.clone().into() }.encode_to_vec();
+    for (path, request) in
+        [("/v3electionpb.Election/Observe", &leader_request), ("/etcdserverpb.Watch/Watch", &watch_request)]
+    {
         let world = &mut World::new();
         let mut call = world.open(path, &[]);
         call.send_encoded(request);

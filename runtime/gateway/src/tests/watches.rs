@@ -118,7 +118,7 @@ fn refused_watch_is_reopened_with_backoff() {
     world.wait(Span::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
-    // Overload is reported to the client.
+    // A watch that is refused because of overload is not reopened, but canceled.
     world.refuse_watches(&Refusal::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }

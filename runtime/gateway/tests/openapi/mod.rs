@@ -41,7 +41,7 @@ fn operation(method: &MethodDescriptor, path_number: usize, schemas: &mut Schema
     let (request, reply) = (message(&method.input(), schemas), message(&method.output(), schemas));
     let (description, reply, error) = if method.is_server_streaming() {
         let line = json!({"anyOf": [{"type": "object", "properties": {"result": reply}}, reference("StreamError")]});
-        ("A stream with one such object in each line.", line, "StreamError")
+        ("A stream of JSON objects, one per line.", line, "StreamError")
     } else {
         ("Done.", reply, "Error")
     };
@@ -66,7 +66,8 @@ fn reference(schema: &str) -> Value {
 fn message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     let name = message.full_name();
     if !schemas.contains_key(name) {
-        // A transaction contains transactions, so reserve the name before visiting the fields. That ends the recursion.
+        // A message type can be recursive, as a transaction is. Reserving the name before visiting the fields ends the
+        // recursion.
         schemas.insert(name.to_owned(), Value::Null);
         let properties = Map::from_iter(message.fields().map(|it| (it.name().to_owned(), field(&it, schemas))));
         let schema = json!({"type": "object", "properties": properties});
@@ -91,8 +92,8 @@ fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
     with_comment(schema, &field.parent_file(), field.path())
 }
 
-/// Adds a definition's `.proto` comment as its description, if the definition belongs to Ios. The comments of etcd's
-/// definitions are left out: they are in etcd's documentation, under etcd's licence.
+/// Sets the description of `object` to the comment of the `.proto` definition at `path`, if that definition belongs to
+/// Ios. The comments of etcd's definitions are left out: they are in etcd's documentation, under etcd's licence.
 fn with_comment(mut object: Value, file: &FileDescriptor, path: &[i32]) -> Value {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
     let comment = locations.find(|location| location.path == path).and_then(|it| it.leading_comments.as_ref());

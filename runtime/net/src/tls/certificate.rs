@@ -67,8 +67,8 @@ pub(super) struct Serial {
     issuer: Vec<u8>,
 }
 
-/// The serials in a revocation list; `None` if the list is malformed. The list's signature and dates are not checked:
-/// the operator's own file is trusted, and an outdated list is safer than none.
+/// The certificates that a revocation list revokes; `None` if the list is malformed. The list's signature and dates are
+/// not checked: the list comes from the operator and is trusted, and an outdated list is safer than none.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
     let [signed_part, _, _] = fields(list)?[..] else { return None };
     let signed_fields = elements(signed_part.content)?;

@@ -24,8 +24,8 @@ const READ_INTERVAL: Span = Span::secs(1);
 
 /// The TLS files of a client of Ios, in PEM format. Clones are cheap.
 ///
-/// New connections read the files again, so a renewed certificate or a new CA needs no restart. While the files cannot
-/// be used, for example in the middle of a renewal, the previous ones stay in use.
+/// The files are read again for new connections, so a renewed certificate or a new CA needs no restart. While the files
+/// are invalid, for example in the middle of a renewal, their previous contents stay in use.
 #[derive(Clone)]
 pub struct ClientTls(Arc<ClientFiles>);
 
@@ -37,8 +37,8 @@ struct ClientFiles {
 }
 
 impl ClientTls {
-    /// A client without a certificate. It trusts a member whose certificate comes from an authority in the file `ca`,
-    /// and is valid for the host to which the client connects.
+    /// A client without a certificate. It trusts a member if the member's certificate comes from an authority in the
+    /// file `ca` and is valid for the host to which the client connects.
     pub fn new(ca: impl AsRef<Path>) -> Result<Self, TlsFileError> {
         Self::load(ca.as_ref(), None)
     }

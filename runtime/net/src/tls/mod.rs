@@ -1,7 +1,8 @@
 //! TLS for a [`Pipe`](crate::Pipe), as server and as client.
 //!
-//! A [`Session`] is a state machine over bytes. [`Certificates`] holds a member's certificates, and [`ClientTls`] a
-//! client's. Both reload their files on change. [`verify`] checks the certificates of the other side.
+//! A [`Session`] is a state machine over bytes. [`Certificates`] holds the certificates of a member, and
+//! [`ClientTls`] holds those of a client. Both reload their files when the files change. [`verify`] checks the
+//! certificates of the other side.
 
 mod certificate;
 mod client;
@@ -72,7 +73,8 @@ pub struct TlsSettings {
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
     pub revoked: Option<PathBuf>,
-    /// The CA file of the other kind of port (peer or client), if its CAs must be independent of those in `ca`.
+    /// The CA file of the other kind of port (peer or client). If set, loading fails if this file and `ca` share a CA,
+    /// or if a CA in one file has issued a CA in the other.
     pub unrelated_ca: Option<PathBuf>,
     /// For client ports: the common names of members, which never authenticate a user. With a shared CA, a member's
     /// certificate would otherwise log in as a user of the same name.
@@ -103,7 +105,7 @@ type Contents = BTreeMap<PathBuf, Vec<u8>>;
 #[derive(Debug)]
 struct LoadedFiles {
     config: Arc<ServerConfig>,
-    /// For connections to other members. `None` at a port for clients.
+    /// The configuration for outgoing connections to other members. `None` for a client port.
     dialer: Option<Arc<ClientConfig>>,
     /// The ids and hosts in [`PeerRules::admitted`].
     admitted: Vec<(NodeId, String)>,
@@ -141,7 +143,9 @@ impl TlsSettings {
             (Some(rules), Some(verifier)) => {
                 (Some(peers::dialer(verifier.clone(), identity)), rules.admitted_hosts(contents)?)
             }
-            (Some(_), None) => return Err(file_error(&self.certificate, "is for members, and needs a CA".to_owned())),
+            (Some(_), None) => {
+                return Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()));
+            }
         };
         config.alpn_protocols = match self.peers {
             Some(_) => vec![peers::PEER_ALPN.to_vec()],
@@ -200,7 +204,7 @@ fn identity(
         .any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
     {
         let why =
-            format!("is encrypted. This removes the password: openssl pkey -in {} -out new.key", key_path.display());
+            format!("is encrypted. To remove the password, run: openssl pkey -in {} -out new.key", key_path.display());
         return Err(file_error(key_path, why));
     }
     let key = PrivateKeyDer::from_pem_slice(key_pem)
@@ -213,8 +217,10 @@ fn identity(
         )
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
-        let why =
-            format!("does not fit the certificate {}: the first one in it is for another key", chain_path.display());
+        let why = format!(
+            "does not fit the certificate {}: the first certificate in that file is for another key",
+            chain_path.display()
+        );
         return Err(file_error(key_path, why));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
@@ -235,7 +241,9 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileErr
     let mut all = Vec::new();
     for der in CertificateDer::pem_slice_iter(text) {
         let der = der.map_err(|error| damaged(error.to_string()))?;
-        all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is not X.509", all.len() + 1)))?);
+        let not_x509 = || damaged(format!("certificate {} in the file is not valid X.509", all.len() + 1));
+        let certificate = Certificate::parse(&der).ok_or_else(not_x509)?;
+        all.push(certificate);
     }
     if all.is_empty() { Err(file_error(path, "has no certificate in PEM format".to_owned())) } else { Ok(all) }
 }

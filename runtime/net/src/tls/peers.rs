@@ -31,7 +31,8 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
-    /// A file of members that may connect even if the cluster's configuration lacks them. Each line is `ID HOST`.
+    /// A file that lists members which may connect even if they are not in the cluster's configuration. Each line is
+    /// `ID HOST`.
     pub admitted: Option<PathBuf>,
 }
 
@@ -61,9 +62,9 @@ impl TlsSettings {
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
         if are_related(trusted, &certificates(path, &contents[path])?) {
-            let why = "client_ca and peer_ca share an authority, so a client's certificate could make a member. Use \
-                separate authorities, or list the common names of the members' certificates in [tls], such as: \
-                peer_names = [\"node-1\", \"node-2\", \"node-3\"]";
+            let why = "client_ca and peer_ca share an authority, so a client could use its certificate to act as a \
+                member. Use separate authorities, or list the common names of the members' certificates in [tls], \
+                such as: peer_names = [\"node-1\", \"node-2\", \"node-3\"]";
             return Err(file_error(path, why.to_owned()));
         }
         Ok(())

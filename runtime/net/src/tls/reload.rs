@@ -1,6 +1,6 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
-//! the event loop. New sessions use the new files. Existing sessions continue, as long as the new files accept the
-//! certificate of the other side: see [`Session::check_again`].
+//! the event loop. New sessions use the new files. An existing session continues as long as the other side's
+//! certificate is still trusted according to the new files: see [`Session::check_again`].
 //!
 //! New files are used only if they introduce no new [defect](Defect). At startup a defect causes only a warning,
 //! because there are no older files to fall back on, and the member must run: it is needed for the quorum.
@@ -50,7 +50,7 @@ pub struct TlsStatus {
     /// Whether the extended key usage of the certificate in use allows server authentication.
     pub is_for_servers: bool,
     /// A defect in the files in use, which might make some clients fail. Invalid dates and a wrong key usage are not
-    /// reported here, but by the other fields.
+    /// reported here: see `valid_from`, `expires` and `is_for_servers` instead.
     pub defect: Option<String>,
 }
 
@@ -119,7 +119,7 @@ impl Certificates {
         let loaded = self.loaded();
         let connection = ServerConnection::new(loaded.config.clone()).map_err(io::Error::other)?;
         let side = if loaded.dialer.is_some() { Side::Peer } else { Side::Server };
-        Ok(Session::new(connection.into(), side).checked_by(self, &loaded))
+        Ok(Session::new(connection.into(), side).with_certificate_check(self, &loaded))
     }
 
     /// Creates the session for an outgoing connection to the peer at `address`, a `host:port`. Fails if these
@@ -127,10 +127,10 @@ impl Certificates {
     pub fn session_to(&self, address: &str) -> io::Result<Session> {
         let loaded = self.loaded();
         let config = loaded.dialer.clone().ok_or_else(|| io::Error::other("the certificates are not for members"))?;
-        Ok(Session::new(connect(config, address)?.into(), Side::Peer).checked_by(self, &loaded))
+        Ok(Session::new(connect(config, address)?.into(), Side::Peer).with_certificate_check(self, &loaded))
     }
 
-    /// The hosts that an operator has admitted, each for one id.
+    /// The id and host of each member that an operator allows to connect even if the cluster does not list that member.
     pub fn admitted(&self) -> Vec<(NodeId, String)> {
         self.loaded().admitted.clone()
     }
@@ -139,8 +139,11 @@ impl Certificates {
 /// The reasons why clients may fail to connect although the files can be loaded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Defect {
+    /// The member's certificate has expired or is not valid yet.
     Dates,
+    /// An intermediate certificate has expired or is not valid yet.
     IntermediateDates,
+    /// The certificate's extended key usage does not allow server authentication.
     Usage,
     /// The certificate does not cover the host by which clients reach this member.
     Name,
@@ -218,7 +221,7 @@ impl Reloader {
             tracing::warn!(
                 %certificate,
                 "this member's certificate is no longer issued by an authority in client_ca; check that clients \
-                 trust its issuer, and that their own issuer is in that file"
+                 trust the new issuer, and that the issuer of the clients' certificates is in client_ca"
             );
         }
         (self.contents_in_use, self.loaded) = (contents, Arc::new(new));

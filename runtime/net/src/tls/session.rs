@@ -26,16 +26,16 @@ pub struct Session {
     side: Side,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
-    /// Bytes of plaintext that are encrypted, and wait inside `connection`.
+    /// The plaintext length of the data that is already encrypted and waits inside `connection`.
     encrypted_bytes: usize,
-    /// The other side has sent something, so the connection is not just a probe of whether the port is open.
+    /// Whether the other side has sent anything. If not, it may only be probing whether the port is open.
     has_received_data: bool,
-    /// The handshake failure was already reported. More data may arrive and cause another failure, which must not be
-    /// reported.
+    /// Whether the handshake failure was already reported. More data may arrive and cause another failure, which must
+    /// not be reported.
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
-    /// Set only on a member, and only if the other side must present a certificate.
+    /// `Some` only if this side is a member and requires a certificate from the other side.
     last_check: Option<Check>,
 }
 
@@ -66,19 +66,20 @@ impl Session {
     }
 
     /// Records that the handshake is verified against `files`, the current contents of `certificates`.
-    pub(super) fn checked_by(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
+    pub(super) fn with_certificate_check(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
         let check = || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None };
         Self { last_check: files.verifier.is_some().then(check), ..self }
     }
 
-    /// Whether, since the last check, the other side's certificate has expired or this side's TLS files have changed.
-    /// Much cheaper than [`Session::check_again`].
+    /// Whether the other side's certificate has expired, or this side's TLS files have changed, since the last check.
+    /// This call is much cheaper than [`Session::check_again`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
         let Some(Check { certificates, files, expires: Some(expires) }) = &self.last_check else { return false };
         unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
     }
 
-    /// Checks the other side's certificate with the files now in use. An error is the reason to end the connection.
+    /// Checks the other side's certificate with the files now in use. If the check fails, the caller must end the
+    /// connection, and the error says why.
     pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
         let (Some(check), Some(chain @ [leaf, intermediates @ ..])) =
             (&mut self.last_check, self.connection.peer_certificates())
@@ -133,7 +134,8 @@ impl Session {
         has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
     }
 
-    /// Decrypts received bytes, and passes them to `consume`. After an error, the output has an alert for the peer.
+    /// Decrypts received bytes, and passes the plaintext to `consume`. After an error, [`Session::take_output`]
+    /// returns a TLS alert for the other side.
     pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
         self.has_received_data = true;
         while !bytes.is_empty() {
@@ -207,7 +209,7 @@ impl Session {
     }
 }
 
-/// The earliest expiry time in `chain` at or after the Unix time `from`.
+/// The earliest expiry time in `chain` at or after the Unix time `from`, or 0 if there is none.
 fn next_expiry(chain: &[CertificateDer<'_>], from: u64) -> u64 {
     let ends = chain.iter().filter_map(Certificate::parse).map(|certificate| certificate.not_after);
     ends.filter(|end| *end >= from).min().unwrap_or(0)

@@ -38,6 +38,7 @@ impl Fixture {
         fixture
     }
 
+    /// Writes a new key and a new certificate to the files. `change` edits the certificate before it is signed.
     fn renew(&self, change: impl FnOnce(&mut CertificateParams)) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
@@ -61,7 +62,8 @@ impl Fixture {
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
-    /// Connects to a member whose certificates are `server`. Returns the client, and the plaintext that the member got.
+    /// Connects to a member whose certificates are `server`. `has_certificate` says whether the client presents a
+    /// certificate. Returns the client, and the plaintext that the member received.
     fn handshake(&self, server: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
         let (mut client, mut session) = (self.client(has_certificate), server.session().unwrap());
         client.writer().write_all(b"hello").unwrap();
@@ -128,8 +130,9 @@ fn clients_need_a_certificate_only_if_client_ca_is_set() {
     assert_eq!(arrived, b"hello");
 }
 
-/// The Unix times at which 2030 and 2040 begin.
+/// The start of the year 2030, in Unix seconds.
 const NOW: u64 = 1_893_456_000;
+/// The start of the year 2040, in Unix seconds.
 const LATER: u64 = 2_208_988_800;
 
 fn reloader(fixture: &Fixture) -> Reloader {

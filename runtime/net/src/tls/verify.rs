@@ -32,7 +32,8 @@ pub(super) struct ClientVerifier {
     pub standard: Arc<dyn ClientCertVerifier>,
     pub trusted: Vec<Certificate>,
     pub revoked: BTreeSet<Serial>,
-    /// Present if the other side is a member: see [`PeerRules::names`](super::PeerRules::names).
+    /// The allowed common names. Present only if the other side must be a member: see
+    /// [`PeerRules::names`](super::PeerRules::names).
     pub peer_names: Option<Vec<String>>,
 }
 
@@ -60,6 +61,7 @@ impl fmt::Display for CertificateRefusal {
 
 impl std::error::Error for CertificateRefusal {}
 
+/// Refuses a certificate. `why` completes a sentence that begins with "the certificate".
 fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {
     Err(CertificateError::Other(OtherError(Arc::new(CertificateRefusal(format!("the certificate {why}"))))).into())
 }
@@ -90,7 +92,7 @@ impl ClientVerifier {
         let Some(names) = &self.peer_names else { return Ok(()) };
         let name = certificate.common_name().unwrap_or_default();
         if certificate.is_version_1 || certificate.names.is_empty() {
-            refuse("names no host, so it cannot be that of a member")
+            refuse("names no host, so it cannot belong to a member")
         } else if !names.is_empty() && !names.contains(&name) {
             refuse(format_args!("has the common name {name:?}, which is not in peer_names"))
         } else {
@@ -118,8 +120,9 @@ impl ClientVerifier {
             return Ok(());
         }
         refuse(format_args!(
-            "has X.509 version 1, which needs a signature directly by an authority in client_ca that has no name \
-             constraints, and not with SHA-1. It has no such signature. {HOW_TO_ISSUE}"
+            "has X.509 version 1, so it must be signed directly by an authority in client_ca. That authority must \
+             have no name constraints, and the signature must not use SHA-1. The certificate has no such signature. \
+             {HOW_TO_ISSUE}"
         ))
     }
 }
@@ -199,7 +202,7 @@ impl ServerCertVerifier for ServerVerifier {
         } else if is_among(&self.trusted, &certificate) {
             verify_server_name(&ParsedCertificate::try_from(der)?, name).map(|()| ServerCertVerified::assertion())
         } else if certificate.is_ca {
-            refuse("belongs to an authority (CA:true). To trust it, pass its own file to --cacert")
+            refuse("belongs to an authority (CA:true). To trust this certificate, pass its file to --cacert")
         } else {
             self.standard.verify_server_cert(der, intermediates, name, ocsp, now)
         }
@@ -237,14 +240,14 @@ pub(super) enum Side {
     Peer,
 }
 
-/// Why a session has failed.
+/// Explains why a TLS session has failed. In the texts for [`Side::Client`], "it" is the server.
 pub(super) fn explain(error: &Error, side: Side) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Client => {
             "it does not speak TLS".to_owned()
         }
         Error::AlertReceived(alert) if side == Side::Client => match alert {
-            AlertDescription::CertificateRequired => "it requires a certificate of the client".to_owned(),
+            AlertDescription::CertificateRequired => "it requires a client certificate".to_owned(),
             AlertDescription::NoApplicationProtocol => "it is not a client port of Ios".to_owned(),
             _ => format!("it refuses this client's certificate with the alert {alert:?}; its log says why"),
         },
@@ -252,7 +255,7 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             "the issuer of its certificate is not in this client's CA file".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Peer => {
-            "the other side does not speak TLS. If it is a member, check `peers` in [tls] at both".to_owned()
+            "the other side does not speak TLS. If it is a member, check `peers` in [tls] on both members".to_owned()
         }
         Error::NoCertificatesPresented if side == Side::Peer => "the other side has sent no certificate".to_owned(),
         Error::NoApplicationProtocol if side == Side::Peer => "the other side is a client, not a member".to_owned(),
@@ -284,8 +287,8 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             "the certificate has a kind of key or signature that is not supported, such as SHA-1. {HOW_TO_ISSUE}"
         ),
         Error::InvalidCertificate(CertificateError::BadSignature) => format!(
-            "a signature is wrong: the issuer is another authority of the same name, or an RSA key has fewer \
-             than 2048 bits. {HOW_TO_ISSUE}"
+            "a signature is wrong: either the issuer is not the trusted authority but another one with the same name, \
+             or an RSA key has fewer than 2048 bits. {HOW_TO_ISSUE}"
         ),
         other => other.to_string(),
     }

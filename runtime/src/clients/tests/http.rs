@@ -4,7 +4,7 @@ use super::*;
 use crate::{VERSION, notes::NoteLog};
 use iosdb_core::{Note, message::ReadMode};
 
-/// The connection limit in these tests. It is low enough to stay within the limit of open files.
+/// The connection limit in these tests. It is low, so that the tests do not run out of file descriptors.
 const CONNECTIONS: usize = 96;
 
 #[test]
@@ -73,7 +73,7 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
         assert_eq!(fixture.get("/keys/").0, 400, "an idle connection makes room for a request");
         assert!(!fixture.get("/metrics").1.contains("ios_client_connections_evicted_total 0"));
         let last = sockets.last_mut().unwrap();
-        assert_eq!(last.read(&mut [0; 9]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the newest ones stay");
+        assert_eq!(last.read(&mut [0; 9]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the newest is still open");
     }
 }
 

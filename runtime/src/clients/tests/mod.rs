@@ -24,7 +24,7 @@ use std::{
 /// Maximum number of polls before a test fails. Each waits at most ten milliseconds.
 const POLLS_MAX: usize = 500;
 
-/// The client-facing side of a member that is a follower.
+/// The client-facing side of a follower.
 struct Fixture {
     poll: Poll,
     clients: Clients,
@@ -192,8 +192,8 @@ impl Fixture {
         panic!("the condition never became true; inputs: {:?}", self.inputs);
     }
 
-    /// Sends a native request on a connection, so that the connection counts as identified. Returns the connection's
-    /// id.
+    /// Sends a request in the native protocol, so that the connection counts as identified: the member knows its
+    /// protocol, and no longer waits for its first request. Returns the connection's id.
     fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
         self.turn_until(|fixture| !fixture.inputs.is_empty());

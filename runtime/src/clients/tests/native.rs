@@ -1,4 +1,7 @@
-//! Native clients: invalid requests, backpressure, and the limits on connections, memory and time.
+//! Clients of the native protocol: invalid requests, backpressure, and the limits on connections, memory and time.
+//!
+//! A connection is *identified* once it has sent a complete request. A *surplus* connection is one beyond the limit on
+//! connections. A *turn* is one iteration of the event loop.
 
 use super::*;
 use iosdb_core::{
@@ -64,7 +67,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     fixture.turn();
     socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
     (0..5).for_each(|_| fixture.turn());
-    assert_eq!(fixture.inputs, [flow(connection, false)], "its requests wait");
+    assert_eq!(fixture.inputs, [flow(connection, false)], "the client's requests are not read");
     fixture.inputs.clear();
     let mut read = 0;
     socket.set_nonblocking(true).unwrap();
@@ -118,7 +121,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     fixture.identify(&mut third);
     fixture.now = fixture.now + Span::secs(60);
     fixture.turns(3);
-    assert!(!is_closed(&mut third), "there is room for it now");
+    assert!(!is_closed(&mut third), "there is room for the third connection now");
     assert_eq!((fixture.connection_count(), fixture.clients.usage().refusals.connections), (1, 1));
 }
 
@@ -188,7 +191,7 @@ fn unidentified_connections_take_no_memory_from_identified_ones() {
         peak = peak.max(fixture.clients.usage().memory.used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
-    assert!((1 << 19..3 << 19).contains(&peak), "a sixteenth of the budget, give or take one turn: {peak}");
+    assert!((1 << 19..3 << 19).contains(&peak), "the peak is about a sixteenth of the budget: {peak}");
     assert!(closed > 0 && fixture.inputs.is_empty(), "{closed} closed");
     fixture.reply(connection, 1 << 20);
     fixture.turn();
@@ -263,7 +266,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     let mut fixture = Fixture::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
-    // Each request is sent in two halves. The larger ones do not fit into the buffer of a batched read.
+    // Each request is sent in two halves. The larger requests do not fit into the buffer of a batched read.
     let request = |tag| {
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
     };

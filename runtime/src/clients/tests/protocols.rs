@@ -75,7 +75,8 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     );
     assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
 
-    // The HTTP/1.1 connection is evicted. The older native one stays, because it may be waiting for a watch event.
+    // The HTTP/1.1 connection is evicted. The native connection is older but stays, because it may be waiting for a
+    // watch event.
     fixture.now = fixture.now + Span::secs(2);
     let mut fifth = fixture.connect();
     fixture.turn_until(|_| is_closed(&mut http1));
@@ -93,7 +94,8 @@ fn one_memory_budget_covers_all_protocols() {
             fixture.turn();
         }
     };
-    // Either connection alone fits into the budget. The one that holds more memory is closed.
+    // Either connection alone fits into the budget, but both together do not. The connection that holds more memory is
+    // closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
         let mut fixture = Fixture::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
         let (mut native, mut http) = (fixture.connect(), fixture.connect());
@@ -130,6 +132,7 @@ fn metrics_address_serves_no_keys() {
     assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
 }
 
+/// A member is "opening" while its node is still reading its state from disk.
 #[test]
 fn member_that_is_opening_answers_probes_and_refuses_requests() {
     let mut fixture = Fixture::new(10);
@@ -181,6 +184,8 @@ fn metrics_connections_are_closed_first_when_memory_is_short() {
     assert!(!is_closed(&mut client));
 }
 
+/// A connection is "identified" once its first request has arrived. An unidentified connection is closed after a
+/// timeout.
 #[test]
 fn complete_http_head_or_http2_preface_identifies_a_connection() {
     let mut fixture = Fixture::new(10);

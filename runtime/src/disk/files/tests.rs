@@ -22,7 +22,7 @@ fn content(root: &tempfile::TempDir) -> Vec<u8> {
 }
 
 #[test]
-fn a_created_file_has_its_head_its_length_and_zeros() {
+fn a_created_file_starts_with_its_head_and_is_padded_with_zeros() {
     let (root, files) = fixture();
     let size = (ZERO_PIECE_SIZES.end() + 10) as u64;
     let create = |head: &'static [u8]| DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(head) };
@@ -79,8 +79,8 @@ fn adjacent_and_separate_writes_reach_their_offsets() {
     }
 }
 
-/// Imitates the journal's writes: appends id slots and records to two regions of a file. Two clones of `Files` take
-/// turns, standing in for two threads.
+/// Imitates the journal's writes: appends records to one region of a file, and their id slots (copies of their headers)
+/// to another. Two clones of `Files` take turns, standing in for two threads.
 #[test]
 fn writes_keep_the_data_around_them_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
@@ -263,7 +263,8 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
     };
     files.write_zeros(&mut file, 0..4 << 20, 1 << 20, slow_clock).unwrap();
     assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
-    // The clock is read twice for each piece, and all pieces have the smallest size.
+    // The clock is read once at the start, and twice for each piece of zeros. If the file system can allocate zeros,
+    // writing stops at a timeout after 3 pieces. Otherwise 64 pieces of the smallest size are written.
     assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }
 

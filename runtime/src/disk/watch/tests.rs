@@ -15,7 +15,7 @@ struct Fixture {
     files: Files,
 }
 
-/// A directory `data/n0` with two segments, the second of them open.
+/// A directory `data/n0` with two segment files. The second file is open for writing.
 fn fixture() -> Fixture {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data/n0");
@@ -47,7 +47,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_directory_that_is_deleted_or_replaced_is_gone() {
+fn a_deleted_or_replaced_directory_is_reported_as_lost() {
     let fixture = fixture();
     fs::remove_dir_all(&fixture.path).unwrap();
     assert_eq!(fixture.problem().unwrap(), "log/00000001.seg was deleted");
@@ -87,7 +87,7 @@ fn files_removed_or_reused_by_the_journal_are_not_reported_as_missing() {
 }
 
 #[test]
-fn a_renamed_directory_is_not_gone() {
+fn a_renamed_directory_is_not_reported_as_lost() {
     let fixture = fixture();
     fs::rename(&fixture.path, fixture.parent_dir().join("n1")).unwrap();
     assert_eq!(fixture.problem(), None);

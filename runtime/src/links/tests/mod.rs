@@ -100,7 +100,7 @@ impl PeerSide {
             }
         }
         let first_new = self.inputs.len();
-        self.peers.turn(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
+        self.peers.connect_and_receive(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
         for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));
@@ -118,6 +118,7 @@ impl PeerSide {
         self.inputs.contains(&Input::Peer { from: NodeId(peer), message: message.clone() })
     }
 
+    /// How often the link to `peer` was reported as up (if `up` is true) or as down.
     fn link_events(&self, peer: u8, up: bool) -> usize {
         self.inputs.iter().filter(|input| **input == Input::Link { peer: NodeId(peer), up }).count()
     }
@@ -208,7 +209,7 @@ fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let all: Vec<u64> = (0..200_000).collect();
     assert!(received(&staying) == all && received(&leaving) == all);
 
-    // A link that breaks meanwhile does not affect the other link.
+    // When one link breaks, the other link still delivers every message.
     drop(leaving);
     broadcast(&mut leader, 200_000..200_100);
     broadcast(&mut leader, 200_100..200_200);
@@ -218,11 +219,11 @@ fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
 
 #[test]
 fn every_address_of_a_peers_name_is_tried() {
-    let (low, address) = listener();
+    let (low, low_address) = listener();
     let (high, high_address) = listener();
-    let mut low = PeerSide::new(0, &BTreeMap::from([(NodeId(0), address), (NodeId(1), high_address)]), low);
+    let mut low = PeerSide::new(0, &BTreeMap::from([(NodeId(0), low_address), (NodeId(1), high_address)]), low);
     let addresses_with = |name: String| BTreeMap::from([(NodeId(0), name), (NodeId(1), high_address.to_string())]);
-    let mut high = PeerSide::with_host_names(1, &addresses_with(format!("localhost:{}", address.port())), high);
+    let mut high = PeerSide::with_host_names(1, &addresses_with(format!("localhost:{}", low_address.port())), high);
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1

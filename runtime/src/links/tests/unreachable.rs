@@ -35,7 +35,7 @@ impl Subscriber for Log {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// Advances the time in steps, with a loop iteration after each.
+/// Advances the time in steps, and runs one iteration of the event loop after each step.
 fn run_for(side: &mut PeerSide, now: &mut Time, length: Span) {
     let until = *now + length;
     while *now < until {
@@ -72,7 +72,7 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     run_for(&mut low, &mut Time(1), Span::secs(11));
     let lines = log.take();
     assert!(lines.lines().count() == 2 && lines.contains("peer=n1 ") && lines.contains("peer=n2 "), "{lines}");
-    assert!(lines.contains("the address of this member in its configuration leads here"), "{lines}");
+    assert!(lines.contains("its configuration has an address for this member that is reachable"), "{lines}");
 
     // n2 is configured to reach n0 at the address of n1, and n1 answers with its own id.
     let address = high.peers.listener().address().unwrap();

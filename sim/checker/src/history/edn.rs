@@ -1,5 +1,6 @@
 //! A parser for EDN, the data notation of Clojure, limited to what histories use: nil, booleans, numbers, strings,
-//! keywords, symbols, vectors, lists, sets, maps, tags (ignored), comments and discarded forms.
+//! keywords, symbols, vectors, lists, sets, maps, tags (ignored), comments and discarded forms (`#_`).
+//! A *form* is Clojure's term for one written value.
 //!
 //! The input is untrusted: the parser never panics, and its nesting depth is limited. EDN has no length fields, so the
 //! input cannot request a large allocation.
@@ -231,7 +232,7 @@ impl<'a> Reader<'a> {
         Err(HistoryError { line: start_line, why: "a string begins here and does not end".into() })
     }
 
-    /// Reads up to the end of a word.
+    /// Consumes the text up to the next delimiter, and returns that text.
     fn word(&mut self) -> &'a str {
         let is_delimiter = |c: char| c.is_whitespace() || ",;\"[](){}".contains(c);
         let end = self.rest.find(is_delimiter).unwrap_or(self.rest.len());

@@ -6,8 +6,8 @@
 //! [{:process 0, :type :invoke, :f :txn, :value [[:r :x nil] [:w :y 1]]} ...]
 //! ```
 //! A process has at most one pending operation. `:ok` means that the operation was done, `:info` that its outcome is
-//! unknown, and `:fail` that it was not done. The exception is `:fail :cas` in a Jepsen log, which means that the cas
-//! was executed and its condition was false. The value in the `:invoke` event of a read is ignored.
+//! unknown, and `:fail` that it was not done. The exception is `:fail :cas` in a Jepsen log, which means that the
+//! compare-and-set was executed and its condition was false. The value in a read's `:invoke` event is ignored.
 //!
 //! The initial state depends on the model: a register contains nil, a lock is free, and in the append model every key
 //! has an empty value. In all other models the store is empty.
@@ -194,7 +194,8 @@ impl Event<'_> {
         }
     }
 
-    /// The reads and writes of a transaction, each as its name (such as `r` or `w`), key and value.
+    /// The reads and writes of a transaction, which Jepsen calls micro-operations. Each is a tuple of its name (such as
+    /// `r` or `w`), its key and its value.
     fn micro_operations(&self) -> Result<Vec<(&str, Data, &Edn)>, HistoryError> {
         let invalid = || {
             self.invalid(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()))
@@ -207,7 +208,7 @@ impl Event<'_> {
         micro.collect()
     }
 
-    /// The requested operation.
+    /// The requested operation, as a list of verbs. A verb is a single read or write; only a transaction has several.
     fn request(&self, function: &str) -> Result<Vec<Verb>, HistoryError> {
         let key = self.key();
         Ok(vec![match function {
@@ -376,7 +377,7 @@ impl Builder {
     }
 }
 
-/// The model of a history in the checker's own format: transactions if any operation has several verbs.
+/// The model of a history in the checker's own format: `Transactions` if any operation has several verbs, else `Kv`.
 fn detect_json_model(history: &History) -> Model {
     let has_transaction = history.operations().iter().any(|operation| operation.request.len() > 1);
     if has_transaction { Model::Transactions } else { Model::Kv }

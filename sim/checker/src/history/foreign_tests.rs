@@ -1,4 +1,5 @@
-//! Tests of the parser for foreign histories: correct interpretation, and errors for invalid input.
+//! Tests of the parser for histories in the formats of other checkers, such as Jepsen. The parser must interpret valid
+//! input correctly, and report errors for invalid input.
 
 use super::{foreign::*, *};
 use crate::linearize::{Verdict, check, picture};
@@ -35,8 +36,8 @@ process 2                      |--get: \"3\"--|
     );
 }
 
-/// In EDN maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a Jepsen
-/// log, `:fail` of a cas means that the condition was false.
+/// In a history of EDN maps, `:fail` means that an operation did not happen, for example because it was never tried. In
+/// a Jepsen log, `:fail` of a compare-and-swap (cas) means that the operation ran and its condition was false.
 #[test]
 fn failed_cas_means_false_condition_only_in_jepsen_logs() {
     let events = [

@@ -3,7 +3,8 @@
 
 use super::{Answer, Metadata, Outcome};
 
-/// The changes that a history leaves out. They still affect revisions and key counts, which must be corrected.
+/// The changes that a history leaves out. They still affect the revisions and key counts in recorded outcomes, so those
+/// numbers must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeftOut {
     /// The revisions of these changes in ascending order, each with the number of left-out keys that exist at that

@@ -1,5 +1,5 @@
-//! Histories: the requests of clients, their answers, and the order of events. Linearizability is decided from the
-//! history alone.
+//! Histories: the requests of clients, the answers to them, and the order of events. Linearizability is decided from
+//! the history alone.
 //!
 //! A history is a list of operations, each with the positions of its two events (begin and end) in one common order of
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
@@ -94,15 +94,15 @@ impl Verb {
     }
 }
 
-/// The revisions and the version of a key. Foreign histories do not contain them.
+/// The revisions and the version of a key. Foreign histories, which come from other checkers, do not contain them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Metadata {
     /// The revision at which the key was created.
     pub created: u64,
-    /// The revision of its latest write.
+    /// The revision of the key's latest write.
     pub modified: u64,
-    /// The number of writes since its creation.
+    /// The number of writes of the key, counting the one that created it.
     pub version: u64,
 }
 
@@ -165,7 +165,7 @@ impl Answer {
 pub enum Outcome {
     /// The operation took effect between its two events.
     Done {
-        /// The revision that it created or read; `None` in foreign histories.
+        /// The revision that the operation created or read; `None` in foreign histories.
         revision: Option<u64>,
         /// One answer for each verb.
         answers: Vec<Answer>,
@@ -179,8 +179,8 @@ pub enum Outcome {
 /// An operation: verbs that take effect atomically and in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The client that sent it. Operations of one client are not implicitly ordered: a client can have several pending
-    /// at once.
+    /// The client that sent the operation (a "process" in Jepsen's terms). Operations of one client are not implicitly
+    /// ordered: a client can have several pending operations at once.
     pub process: u64,
     pub request: Vec<Verb>,
     /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
@@ -194,7 +194,7 @@ pub struct Operation {
 /// A position in the order of events.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment {
-    /// The number of the event, from 0; unique within a history.
+    /// The number of the event, counted from 0. It is unique within a history.
     pub event: u64,
     /// The time in nanoseconds.
     pub time: u64,
@@ -295,10 +295,11 @@ impl History {
     }
 
     /// Merges histories recorded separately, using timestamps of a common clock. Events with the same timestamp count
-    /// as concurrent: beginnings are placed before ends. Corrects revisions and key counts for the changes in
-    /// `left_out`.
+    /// as concurrent: beginnings are placed before ends. `left_out` lists changes that no history has recorded. Their
+    /// effects on revisions and key counts are removed from the outcomes.
     pub fn merge(parts: Vec<History>, left_out: &LeftOut) -> History {
-        // Each event is (time, 0 for a beginning or 1 for an end, position of the beginning, operation if it begins).
+        // Each event is a tuple (time, kind, position, operation). The kind is 0 for a beginning and 1 for an end. The
+        // position is that of the operation's beginning in `events`. Only a beginning holds the operation.
         let mut events = Vec::new();
         let mut merged = History::new();
         for (key, value) in parts.iter().flat_map(|part| &part.initial) {

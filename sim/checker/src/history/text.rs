@@ -159,7 +159,7 @@ impl<'de> Deserialize<'de> for Data {
             DataText::Text(text) => Ok(Data(Bytes::from(text))),
             DataText::Hex { hex } => decode_hex(&hex)
                 .map(|bytes| Data(Bytes::from(bytes)))
-                .ok_or_else(|| serde::de::Error::custom("hex is an even number of hexadecimal digits")),
+                .ok_or_else(|| serde::de::Error::custom("hex must have an even number of hexadecimal digits")),
         }
     }
 }

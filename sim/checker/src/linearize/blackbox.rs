@@ -1,5 +1,6 @@
 //! Checks a history by the clients' observations alone, without revisions: divides it into independent components,
-//! finds an order for each component, and merges the orders.
+//! finds an order for each component, and merges the orders. A *component* is a set of keys with all operations on
+//! them.
 
 use super::{
     Layer,
@@ -9,10 +10,10 @@ use super::{
 };
 use crate::history::History;
 
-/// Which layers may be used to order a component.
+/// Which algorithms (*layers* of the checker) may be used to order the operations of a component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
-    /// The zones layer if it applies, otherwise the search.
+    /// The fast algorithm in [`zones`] if it applies to the component, otherwise the general search.
     Any,
     Zones,
     Search,

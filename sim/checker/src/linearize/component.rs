@@ -2,7 +2,10 @@
 //!
 //! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if and only if the operations of each
 //! object are. Each key is a separate object, unless an operation touches several keys. Then those keys are joined
-//! into one object. A count touches all keys, and a list touches those with its prefix.
+//! into one object, a *group*. A *component* is a group of keys together with the operations on them.
+//!
+//! An operation consists of *verbs*, which are single commands such as a get or a put. The verb `Count` touches all
+//! keys, and the verb `List` touches the keys that start with its prefix.
 
 use super::values::{Interner, Values};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
@@ -20,7 +23,7 @@ pub const NONE: u32 = u32::MAX;
 pub enum Action<'h> {
     /// Observes nothing and changes nothing: a read without an answer.
     Nothing,
-    /// An impossible answer.
+    /// The recorded answer does not fit the verb, so no state of the store can explain it.
     Impossible,
     /// Observes that the key has this value.
     Expect(u32),
@@ -32,7 +35,7 @@ pub enum Action<'h> {
     Append(&'h [u8]),
     /// Observes that the key has the first value, and writes the second.
     Swap(u32, u32),
-    /// Writes the second value if the current one equals the first.
+    /// Writes the second value if the key has the first value. Otherwise changes nothing.
     MaybeSwap(u32, u32),
     /// Observes that the key exists, and removes it.
     Remove,
@@ -43,7 +46,7 @@ pub enum Action<'h> {
 pub enum CompiledVerb<'h> {
     /// A verb on one key.
     Key(u32, Action<'h>),
-    /// Observes this number of keys.
+    /// Observes that exactly this many keys exist.
     Count(u64),
     /// Observes that the keys in `from..to` and their values are exactly `pairs`, where [`NONE`] matches any value.
     /// `more` tells whether `limit` cut off further keys.
@@ -53,21 +56,22 @@ pub enum CompiledVerb<'h> {
 /// An operation of a component, in interned form.
 #[derive(Clone, Debug)]
 pub struct Op {
-    /// Its number in the history.
+    /// The operation's number in the history.
     pub id: usize,
     /// The earliest event at which the operation can take effect.
     pub earliest: u64,
-    /// The event by which the operation must take effect; `u64::MAX` if it may never take effect.
+    /// The event by which the operation must take effect; `u64::MAX` if it need not take effect at all.
     pub deadline: u64,
     /// The range of its verbs in [`Component::verbs`].
     pub verbs: (u32, u32),
     /// Whether the operation can modify the store.
     pub writes: bool,
-    /// Writes of the same class differ only in their times. [`NONE`] if `writes` is false.
+    /// The equivalence class of a write: writes of the same class differ only in `earliest` and `deadline`. [`NONE`] if
+    /// `writes` is false.
     pub class: u32,
     /// The key of a blind write, which writes a single key and observes nothing. [`NONE`] for other operations.
     pub blind_write_key: u32,
-    /// The key of a blind write that replaces the whole value, unlike an append. [`NONE`] for other operations.
+    /// The key of a blind write that replaces the whole value. [`NONE`] for appends and all other operations.
     pub overwritten_key: u32,
 }
 
@@ -78,7 +82,7 @@ impl Op {
     }
 }
 
-/// A set of keys with all operations on them. These operations touch no other key.
+/// A group of keys with all operations on them. These operations touch no other key.
 pub struct Component<'h> {
     /// The operations in the order in which they began.
     pub ops: Vec<Op>,
@@ -122,13 +126,15 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
 /// The keys of a history, and the groups into which its operations join them.
 struct Keys<'h> {
     names: Interner<'h>,
-    /// A union-find forest: each key points towards the first one in its group.
+    /// A union-find forest: the root of each tree is the lowest-numbered key of its group.
     parents: Vec<u32>,
     /// For each key, the number of its group.
     group: Vec<u32>,
     /// For each key, its position within its group.
     position: Vec<u32>,
+    /// The prefixes of all `List` verbs.
     prefixes: Vec<&'h Data>,
+    /// Whether any operation has the verb `Count`.
     has_count: bool,
     longest_value_bytes: usize,
     longest_key_bytes: usize,
@@ -235,7 +241,7 @@ impl<'h> Keys<'h> {
         self.parents[high as usize] = low;
     }
 
-    /// The groups of joined keys, each sorted by name.
+    /// Returns the groups of joined keys, each sorted by name. Also fills in `group` and `position`.
     fn groups(&mut self) -> Vec<Vec<u32>> {
         let count = self.parents.len() as u32;
         if self.has_count {
@@ -475,10 +481,13 @@ fn is_read_only(compiled_verb: &CompiledVerb<'_>) -> bool {
 /// Assigns the same class to equivalent operations.
 #[derive(Default)]
 struct Classes<'h> {
-    /// A hash table for single puts and swaps, the most frequent operations: (value observed, value written, class).
+    /// A hash table for the most frequent operations, those with a single put or swap. Each entry is (value observed,
+    /// value written, class).
     table: Vec<(u32, u32, u32)>,
     table_entries: u32,
+    /// The classes of all other operations.
     complex_classes: BTreeMap<Vec<CompiledVerb<'h>>, u32>,
+    /// The number of classes assigned so far.
     count: u32,
 }
 

@@ -1,11 +1,13 @@
 //! Reduces a history that is not linearizable to a few operations that contradict each other.
 //!
 //! Every step *weakens* some operations, which only removes constraints. A weakened operation that changed nothing is
-//! left out. One that changed something gets an unknown outcome, so it might have taken effect at any time after its
-//! beginning. If the weaker history is not linearizable, neither is the original. A write with an unknown outcome is
-//! left out too if it makes no difference to the remaining operations ([`super::unseen`]). The remaining contradiction
-//! therefore holds for the whole history, whatever the other operations do. The naive layer, which shares no code with
-//! the search, confirms the contradiction.
+//! left out. A weakened operation that changed something gets an unknown outcome, so it might have taken effect at any
+//! time after it began. If the weaker history is not linearizable, neither is the original. A write with an unknown
+//! outcome is left out too if it makes no difference to the remaining operations ([`super::unseen`]). The remaining
+//! contradiction therefore holds for the whole history, whatever the other operations do.
+//!
+//! The search in [`super::blackbox`] checks each step. At the end, the exhaustive search in [`super::naive`], which is
+//! an independent implementation, confirms the contradiction.
 //!
 //! The result depends on the order in which operations are weakened. Several orders are tried, and the smallest result
 //! is used.
@@ -22,10 +24,11 @@ use crate::history::{Answer, History, Operation, Outcome};
 const STEPS_MAX: u64 = 20_000;
 /// The budget of all attempts together, measured in operations processed.
 const WORK_MAX: usize = 1_000_000;
-/// The maximum number of states that the naive layer may visit.
+/// The maximum number of states that the naive search may visit.
 const STATES_MAX: usize = 20_000;
 
-/// Finds a small set of operations that contradict each other. `blamed` are the operations at which the search failed.
+/// Finds a small set of operations that contradict each other. `blamed` lists the operations at which the search for a
+/// linearization failed, and `layer` names the algorithm that found the violation.
 pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
     let mut base = Reduction::new(history);

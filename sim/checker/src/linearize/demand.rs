@@ -5,26 +5,27 @@ use super::{
     values::Values,
 };
 
-/// If appends can turn a written value into more than this many observed values, the write is a *wildcard*: it counts
-/// as a possible source of any value of its key.
+/// Later appends can extend a written value. If they can reach more than this many of the values that operations
+/// observe, the write is a *wildcard*: it counts as a possible source of any value of its key.
 const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
     /// For each value: the operations with a known outcome that must observe the value.
     pub required_readers: Vec<u32>,
-    /// For each value: the operations, with a known outcome or not, that must observe it to have an effect.
+    /// For each value: all operations that must observe the value to have an effect, even if their outcome is unknown.
     pub all_readers: Vec<u32>,
     /// For each value: the operations that can write it, or write a prefix from which appends can produce it.
     pub producers: Vec<u32>,
-    /// For each value: the latest begin event among its required readers.
+    /// For each value: the event at which the last of its required readers begins.
     pub latest_reader_begin: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
-    /// For each operation: where its observed values, its written values, and its wildcard keys start in `values`.
+    /// For each operation: the three positions in `lists` at which its observed values, its written values, and its
+    /// wildcard keys start.
     ranges: Vec<[u32; 3]>,
     /// The lists that `ranges` points to, concatenated. The wildcard lists contain keys, not values.
-    values: Vec<u32>,
+    lists: Vec<u32>,
     /// (value, deadline, operation) for each required reader of each value, sorted.
     reader_deadlines: Vec<(u32, u64, u32)>,
     is_register: bool,
@@ -42,7 +43,7 @@ impl Demand {
             latest_reader_begin: vec![0; count],
             wildcards: vec![0; component.initial.len()],
             ranges: Vec::with_capacity(component.ops.len() + 1),
-            values: Vec::with_capacity(component.ops.len() * 2),
+            lists: Vec::with_capacity(component.ops.len() * 2),
             reader_deadlines: Vec::new(),
             is_register: component.is_register,
             has_appends: component.values.has_appends(),
@@ -51,22 +52,22 @@ impl Demand {
         for (at, op) in component.ops.iter().enumerate() {
             written_keys.clear();
             let verbs = &component.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
-            let reads_at = demand.values.len();
+            let reads_at = demand.lists.len();
             verbs.iter().for_each(|compiled_verb| demand.add_reads(compiled_verb, &mut written_keys));
-            let writes_at = demand.values.len();
+            let writes_at = demand.lists.len();
             verbs.iter().for_each(|compiled_verb| demand.add_writes(compiled_verb, &component.values));
-            let wildcards_at = demand.values.len();
+            let wildcards_at = demand.lists.len();
             verbs.iter().for_each(|compiled_verb| demand.add_wildcards(compiled_verb, &component.values));
             demand.ranges.push([reads_at as u32, writes_at as u32, wildcards_at as u32]);
             for position in reads_at..writes_at {
-                let value = demand.values[position] as usize;
+                let value = demand.lists[position] as usize;
                 if !op.is_unknown() {
                     demand.latest_reader_begin[value] = demand.latest_reader_begin[value].max(op.earliest);
                     demand.reader_deadlines.push((value as u32, op.deadline, at as u32));
                 }
             }
         }
-        demand.ranges.push([demand.values.len() as u32; 3]);
+        demand.ranges.push([demand.lists.len() as u32; 3]);
         demand.reader_deadlines.sort_unstable();
         for (at, op) in component.ops.iter().enumerate() {
             demand.update_counts(at, false, !op.is_unknown());
@@ -83,7 +84,7 @@ impl Demand {
                 }
                 match action {
                     Action::Expect(value) | Action::Swap(value, _) | Action::MaybeSwap(value, _) => {
-                        self.values.push(*value)
+                        self.lists.push(*value)
                     }
                     _ => {}
                 }
@@ -93,7 +94,7 @@ impl Demand {
             }
             CompiledVerb::List { pairs, .. } => {
                 let seen = pairs.iter().filter(|(key, value)| *value != NONE && !written_keys.contains(key));
-                self.values.extend(seen.map(|(_, value)| *value));
+                self.lists.extend(seen.map(|(_, value)| *value));
             }
             CompiledVerb::Count(_) => {}
         }
@@ -106,15 +107,16 @@ impl Demand {
             Action::Remove => Values::missing(*key),
             _ => return,
         };
-        self.values.push(value);
+        self.lists.push(value);
         if self.has_appends && !self.is_wildcard(value, values) {
             let (key, from, to) = values.reachable_range(value);
             let reached = &values.observed_numbers(key)[from as usize..to as usize];
-            self.values.extend(reached.iter().filter(|reached| **reached != value));
+            self.lists.extend(reached.iter().filter(|reached| **reached != value));
         }
     }
 
-    /// Whether a write of this value is a wildcard: see [`REACHABLE_VALUES_MAX`]. A deletion is always a wildcard.
+    /// Whether a write of this value is a wildcard in a component with appends: see [`REACHABLE_VALUES_MAX`]. In such a
+    /// component, a deletion is always a wildcard.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
         let (_, from, to) = values.reachable_range(value);
         to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)
@@ -132,7 +134,7 @@ impl Demand {
             _ => false,
         };
         if is_wildcard {
-            self.values.push(*key);
+            self.lists.push(*key);
         }
     }
 
@@ -143,23 +145,23 @@ impl Demand {
         let end = self.ranges[op + 1][0];
         let adjust = |count: &mut u32| *count = if is_taken { *count - 1 } else { *count + 1 };
         for position in reads_at..writes_at {
-            let value = self.values[position as usize] as usize;
+            let value = self.lists[position as usize] as usize;
             adjust(&mut self.all_readers[value]);
             if is_required {
                 adjust(&mut self.required_readers[value]);
             }
         }
         (writes_at..wildcards_at)
-            .for_each(|position| adjust(&mut self.producers[self.values[position as usize] as usize]));
-        (wildcards_at..end).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
+            .for_each(|position| adjust(&mut self.producers[self.lists[position as usize] as usize]));
+        (wildcards_at..end).for_each(|position| adjust(&mut self.wildcards[self.lists[position as usize] as usize]));
     }
 
-    /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
-    /// no longer needs to observe a value. Passing `is_silent` as false undoes this.
+    /// Marks an operation with a known outcome as *silent*: it might already have taken effect, unobserved (see the
+    /// module `search`). The operation then no longer counts as a required reader. `is_silent == false` undoes this.
     pub fn set_silent(&mut self, op: usize, is_silent: bool) {
         let [reads_at, writes_at, _] = self.ranges[op];
         for position in reads_at..writes_at {
-            let required_readers = &mut self.required_readers[self.values[position as usize] as usize];
+            let required_readers = &mut self.required_readers[self.lists[position as usize] as usize];
             *required_readers = if is_silent { *required_readers - 1 } else { *required_readers + 1 };
         }
     }
@@ -167,14 +169,15 @@ impl Demand {
     /// The values that an operation writes.
     pub fn written_values(&self, op: usize) -> &[u32] {
         let [_, writes_at, wildcards_at] = self.ranges[op];
-        &self.values[writes_at as usize..wildcards_at as usize]
+        &self.lists[writes_at as usize..wildcards_at as usize]
     }
 
-    /// The value that an operation must observe. Returns `None` if that is already the current value `state`. Also
-    /// returns `None` unless the component is a register without appends, where only a write of that value provides it.
+    /// The value that an operation must observe. Returns `None` if that is already the current value `state`. The
+    /// result is always `None` unless the component is a register without appends. Only in such a component must the
+    /// value come from a write of exactly that value.
     pub fn awaited_value(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
         let [reads_at, writes_at, _] = self.ranges[op];
-        let first = self.values[reads_at as usize..writes_at as usize].first().copied();
+        let first = self.lists[reads_at as usize..writes_at as usize].first().copied();
         first.filter(|value| component.is_register && !self.has_appends && *value != state)
     }
 
@@ -211,7 +214,8 @@ impl Demand {
             || positions.any(|position| is_irreplaceable(values.observed_numbers(key)[position as usize]))
     }
 
-    /// The earliest deadline, at or after `now`, among the operations that must observe `value`.
+    /// The earliest deadline, at or after `now`, among the operations that must observe `value` and have not taken
+    /// effect yet. Only the first eight deadlines from `now` on are examined. Returns `u64::MAX` if none qualifies.
     pub fn earliest_deadline(&self, value: usize, now: u64, is_taken: impl Fn(usize) -> bool) -> u64 {
         let first = self.reader_deadlines.partition_point(|entry| (entry.0, entry.1) < (value as u32, now));
         let of_value = self.reader_deadlines[first..].iter().take_while(|entry| entry.0 == value as u32);

@@ -1,6 +1,6 @@
-//! Compares every layer of the checker with the naive layer, for every data model. The inputs are small random
-//! histories without revisions: linearizable ones, and corrupted copies of them. The test checks 20,000 histories,
-//! unless the environment variable `IOS_HISTORIES` gives another number.
+//! The checker has several algorithms, called layers. This test compares every layer with the naive one, for every data
+//! model. The inputs are small random histories without revisions: linearizable ones, and corrupted copies of them. The
+//! test checks 20,000 histories, unless the environment variable `IOS_HISTORIES` gives another number.
 
 use super::{
     blackbox::{self, Method, OrderError},
@@ -98,7 +98,7 @@ struct Tally {
     legal: u32,
     illegal: u32,
     undecided: u32,
-    /// How many of the histories the zones layer could decide.
+    /// The number of histories that the zones layer ([`Method::Zones`]) could decide.
     zones: u32,
 }
 

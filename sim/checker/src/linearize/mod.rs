@@ -16,9 +16,9 @@
 //! Each component is checked separately ([`blackbox`]).
 //!
 //! When a layer accepts a history, its result is verified: [`certify`] replays the layer's order on the model, and
-//! checks it against the outcomes and real time. A rejection lists a few operations that contradict each other. If the
-//! rejection comes from the zones or search layer, the list is shrunk, and the naive layer then confirms the
-//! contradiction. The verdict is *unknown* if every applicable layer has used up its budget.
+//! checks that the order agrees with the recorded outcomes and with real time. A rejection lists a few operations that
+//! contradict each other. If the rejection comes from the zones or search layer, the list is shrunk, and the naive
+//! layer then confirms the contradiction. The verdict is *unknown* if every applicable layer has used up its budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
@@ -124,7 +124,7 @@ struct OperationDisplay<'a>(&'a Operation);
 impl fmt::Display for OperationDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Operation { process, request, stale, began, ended, outcome } = self.0;
-        let staleness = if *stale { ", however old," } else { "" };
+        let staleness = if *stale { " as a stale read" } else { "" };
         write!(f, "process {process} asks {request:?}{staleness} at event {}", began.event)?;
         match outcome {
             Outcome::Done { revision, answers } => write!(f, ", answered {answers:?}")
@@ -213,6 +213,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);
     let mut is_in_order = vec![false; operations.len()];
+    // Of the operations replayed so far, the one that began last.
     let mut last_begun: Option<usize> = None;
     for (position, &id) in order.iter().enumerate() {
         let operation = &operations[id];
@@ -327,7 +328,7 @@ impl Mismatch {
         let operations = history.operations();
         let mut keys: BTreeSet<_> = operations[self.id].request.iter().filter_map(Verb::key).collect();
         let mut involved = Vec::new();
-        for &id in before.iter().rev().filter(|id| may_have_changed(&operations[**id])) {
+        for &id in before.iter().rev().filter(|id| may_have_changed_the_store(&operations[**id])) {
             let mut wrote_key = false;
             for key in operations[id].request.iter().filter(|verb| verb.writes()).filter_map(Verb::key) {
                 wrote_key |= keys.remove(key);
@@ -347,8 +348,8 @@ impl Mismatch {
     }
 }
 
-/// Whether an operation changed something, or may have.
-fn may_have_changed(operation: &Operation) -> bool {
+/// Whether an operation has changed the store, or may have done so.
+fn may_have_changed_the_store(operation: &Operation) -> bool {
     match &operation.outcome {
         Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded),
         Outcome::Unknown => true,

@@ -44,7 +44,8 @@ impl Store {
         self.revision
     }
 
-    /// Executes a request. Its answers replace the contents of `answers`; its changes are added to `undo`.
+    /// Executes a request. Replaces the contents of `answers` with the request's answers, and appends the request's
+    /// changes to `undo`.
     pub fn perform(&mut self, request: &[Verb], answers: &mut Vec<Answer>, undo: &mut Vec<Change>) {
         answers.clear();
         let revision = self.revision + 1;

@@ -1,8 +1,8 @@
 //! Exhaustive search after Wing and Gong (1993): tries every operation that may come next, and remembers dead ends.
 //!
-//! It needs nothing but the history, and is the reference for the other layers. Visited states are stored as
-//! (operations in effect, state of the store). If several orders lead to the same state, the search continues from that
-//! state only once (Lowe 2017).
+//! This search needs nothing but the history, and is the reference for the checker's other algorithms (its *layers*).
+//! A state of the search consists of the set of operations that have taken effect, and the contents of the store. If
+//! several orders lead to the same state, the search continues from that state only once (Lowe 2017).
 
 use super::{Illegal, Layer, Replay, model::Store};
 use crate::history::{History, Outcome};
@@ -38,7 +38,7 @@ pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, 
         .collect();
     if candidates.len() > OPERATIONS_MAX {
         return Err(OrderError::Undecided(format!(
-            "{} operations are too many for an exhaustive search, which ends at {OPERATIONS_MAX}",
+            "{} operations are too many for an exhaustive search, whose limit is {OPERATIONS_MAX}",
             candidates.len()
         )));
     }
@@ -64,7 +64,7 @@ struct Search<'a> {
     candidates: Vec<usize>,
     /// The maximum number of visited states.
     states_max: usize,
-    /// Visited states: the operations in effect, as a bit set over `candidates`, and the resulting store.
+    /// Visited states: the operations that have taken effect, as a bit set over `candidates`, and the resulting store.
     visited: BTreeSet<(u32, Store)>,
     order: Vec<usize>,
     /// The longest order that could be replayed.
@@ -112,8 +112,8 @@ impl Search<'_> {
         SearchResult::NoOrder
     }
 
-    /// Builds the rejection. It lists the operations that real time allows directly after the longest order. None of
-    /// them could extend that order.
+    /// Builds the rejection. It lists the operations whose start and end times allow them to come directly after the
+    /// longest order. The replay of each of them failed at that position.
     fn illegal(&self) -> Illegal {
         let operations = self.replay.history.operations();
         let remaining = || self.candidates.iter().copied().filter(|id| !self.longest_order.contains(id));

@@ -1,4 +1,5 @@
-//! Draws a few operations as text, with one line for each process, to show which of them overlap.
+//! Draws a few operations as text, with one line for each client process, to show which operations overlap. A bar that
+//! ends in `?` is an operation without an answer.
 //!
 //! ```text
 //! process 0  |--put k=1--|
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 /// Maximum length of a label, in characters.
 const LABEL_MAX: usize = 36;
 
-/// Draws some operations of `history`. The slice `operations` holds their positions in the history.
+/// Draws the operations of `history` whose positions are listed in `operations`.
 pub fn draw(history: &History, operations: &[usize]) -> String {
     let by_id = |id: &usize| &history.operations()[*id];
     let mut moments: Vec<u64> = operations.iter().flat_map(|id| [by_id(id).earliest(), by_id(id).deadline()]).collect();

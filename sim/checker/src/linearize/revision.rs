@@ -7,16 +7,17 @@
 //! write that key, and must write the observed value if one is known. The remaining possibilities are searched depth
 //! first, with a budget.
 //!
-//! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
+//! If this search rejects a history, the verdict is final. Revisions are part of every answer, so an order that
+//! contradicts the revisions cannot reproduce the answers either.
 
 use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
 /// The budget of the search for fillers, in replayed operations per position in the order.
-const STEPS_PER_OPERATION: u64 = 64;
+const REPLAYS_PER_POSITION: u64 = 64;
 /// The minimum budget in replayed operations, for short histories.
-const STEPS_MIN: u64 = 100_000;
+const REPLAYS_MIN: u64 = 100_000;
 
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,13 +38,14 @@ pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
 /// The entry at one position in the order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// The number of an operation that is *done*.
+    /// The number of an operation whose outcome is [`Outcome::Done`].
     Known(usize),
     /// A revision that no answer claims, so a request with an unknown outcome created it.
     Gap(u64),
 }
 
-/// Sorts all *done* operations by revision. For each revision, its writer comes first, then its readers.
+/// Sorts all operations whose outcome is `Done` by revision. For each revision, the operation that created it comes
+/// first, followed by the operations that read it.
 fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     let operations = history.operations();
     let mut writers: BTreeMap<u64, usize> = BTreeMap::new();
@@ -84,8 +86,8 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
         if revision > 0 {
             steps.push(writers.get(&revision).map_or(Step::Gap(revision), |id| Step::Known(*id)));
         }
-        let its_readers = std::iter::from_fn(|| readers.next_if(|(at, ..)| *at == revision));
-        steps.extend(its_readers.map(|(.., id)| Step::Known(id)));
+        let revision_readers = std::iter::from_fn(|| readers.next_if(|(at, ..)| *at == revision));
+        steps.extend(revision_readers.map(|(.., id)| Step::Known(id)));
     }
     Ok(steps)
 }
@@ -153,7 +155,7 @@ impl<'a> Search<'a> {
     }
 
     fn run(mut self) -> Result<Vec<usize>, OrderError> {
-        let budget = STEPS_MIN.max(STEPS_PER_OPERATION * self.steps.len() as u64);
+        let budget = REPLAYS_MIN.max(REPLAYS_PER_POSITION * self.steps.len() as u64);
         while self.order.len() < self.steps.len() {
             let at = self.order.len();
             let advanced = match self.steps[at] {
@@ -185,9 +187,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Fills a gap with the first candidate that changes the store. The first `from` candidates are skipped.
-    fn fill(&mut self, at: usize, revision: u64, from: usize, savepoint: Savepoint) -> bool {
-        for filler in from..self.fillers[&revision].len() {
+    /// Fills a gap with the first candidate that changes the store. The first `skipped` candidates are not tried.
+    fn fill(&mut self, at: usize, revision: u64, skipped: usize, savepoint: Savepoint) -> bool {
+        for filler in skipped..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
             if self.is_used[id] || self.has_tried_same_request(revision, filler) {
                 continue;
@@ -215,7 +217,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Whether an earlier unused candidate has the same request, so that trying this one as well is pointless.
+    /// Whether an earlier unused candidate has the same request, so that trying `filler` as well is pointless.
     fn has_tried_same_request(&self, revision: u64, filler: usize) -> bool {
         let operations = self.replay.history.operations();
         let fillers = &self.fillers[&revision];

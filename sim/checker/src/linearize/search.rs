@@ -6,15 +6,16 @@
 //! In the code, `state` alone is the state of the keys, and an operation is *taken* once it has taken effect. The
 //! following rules reduce the number of choices; each is justified where it is applied:
 //!
-//! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
+//! - *Observers are eager.* An observer is a read-only operation. A pending observer takes effect as soon as its result
+//!   fits the current state.
 //! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If another write overwrites
 //!   the key while the blind write is pending, the blind write might have taken effect just before, unobserved. The
 //!   overwrite *absorbs* the blind write, which is then marked as *silent*. Only at the end of a silent write does the
 //!   search decide whether that write took effect at the marked moment.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
-//! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. In a better state, the same
-//!   operations with a known outcome are taken, fewer operations with an unknown outcome are taken, and more operations
-//!   may end silently.
+//! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has taken the
+//!   same operations with a known outcome, but it has taken fewer operations with an unknown outcome, or has marked
+//!   more writes as silent.
 //! - *Producers.* A value must not be replaced if some operation still has to observe that value and no operation can
 //!   write it again. A value that nobody needs is not written early. If the ending operation needs a value that no
 //!   pending operation writes, no pending write is tried.
@@ -51,6 +52,7 @@ enum UndoEntry {
     Take(u32),
     /// The end of an operation that took effect silently.
     SilentEnd(u32),
+    /// A write was marked as silent.
     Silent(u32),
 }
 
@@ -59,7 +61,7 @@ struct ChoicePoint {
     event: usize,
     state: u32,
     /// The length of the undo log at this choice.
-    undo_log: usize,
+    undo_log_len: usize,
     /// This choice's entries in `candidates` are `first..end`, and `next` is the next one to try.
     first: usize,
     next: usize,
@@ -72,7 +74,7 @@ pub struct Search<'c, 'h> {
     space: Space,
     /// Beginnings and ends of operations in order; ends have the top bit set.
     events: Vec<u32>,
-    /// For each operation: its bit position in the bit sets while it is pending.
+    /// For each operation: its *slot*, which is its position in the bit sets below while the operation is pending.
     slot: Vec<u32>,
     op_in_slot: Vec<u32>,
     /// Bit sets by slot: pending observers, pending writers, operations in effect, and operations that may end
@@ -83,8 +85,8 @@ pub struct Search<'c, 'h> {
     silent: Vec<u64>,
     /// Slots of operations with a known outcome, which must take effect.
     known_outcome: Vec<u64>,
-    /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
-    /// operations.
+    /// Whether the component has a single key, and its only operations are reads, puts and swaps. A put then removes
+    /// every trace of earlier operations.
     is_simple_register: bool,
     /// Whether any operation observes something other than an exact value: that a key differs from some value, which
     /// keys exist, or how many keys exist.
@@ -113,7 +115,7 @@ pub struct Search<'c, 'h> {
 const END_BIT: u32 = 1 << 31;
 
 impl<'c, 'h> Search<'c, 'h> {
-    /// Searches for an order of one component.
+    /// Searches for a valid order of the operations of one component, in at most `budget` steps.
     pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
         let is_impossible = |op: &Op| {
             component.verbs[op.verbs.0 as usize..op.verbs.1 as usize]
@@ -184,8 +186,8 @@ impl<'c, 'h> Search<'c, 'h> {
                 self.collect_candidates((end_event & !END_BIT) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
-            let (undo_log, end) = (self.undo_log.len(), self.candidates.len());
-            self.choice_points.push(ChoicePoint { event, state, undo_log, first, next: first, end });
+            let (undo_log_len, end) = (self.undo_log.len(), self.candidates.len());
+            self.choice_points.push(ChoicePoint { event, state, undo_log_len, first, next: first, end });
             match self.next_choice() {
                 Some(position) => (event, state) = position,
                 None => {
@@ -200,7 +202,7 @@ impl<'c, 'h> Search<'c, 'h> {
     fn next_choice(&mut self) -> Option<(usize, u32)> {
         loop {
             let choice_point = self.choice_points.last_mut()?;
-            let (event, state, undo_log_len) = (choice_point.event, choice_point.state, choice_point.undo_log);
+            let (event, state, undo_log_len) = (choice_point.event, choice_point.state, choice_point.undo_log_len);
             if choice_point.next == choice_point.end {
                 self.candidates.truncate(choice_point.first);
                 self.choice_points.pop();
@@ -282,13 +284,13 @@ impl<'c, 'h> Search<'c, 'h> {
         if may_end_silently {
             self.candidates.push((0, NONE));
             // Another operation may need this write, in order to observe the new value or to find the old value gone.
-            // If none does, and the write absorbs no other write, then ending silently is the only choice.
-            let overwrites = self.component.ops[ending].overwritten_key != NONE && !self.observes_inequality;
+            // If no operation needs this write, and it absorbs no other write, then ending silently is the only choice.
+            let overwrites = self.component.ops[ending].overwritten_key != NONE;
             let is_needed = |value: &u32| match self.component.values.has_appends() {
                 true => !self.component.values.is_junk(*value),
                 false => self.demand.all_readers[*value as usize] > 0,
             };
-            let is_unneeded = !self.demand.written_values(ending).iter().any(is_needed);
+            let is_unneeded = !self.observes_inequality && !self.demand.written_values(ending).iter().any(is_needed);
             if overwrites && is_unneeded && !self.absorbs(ending) {
                 return;
             }
@@ -397,7 +399,8 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// The priority of a candidate; lower values are tried first. A candidate comes first if two things hold: it is the
     /// only remaining producer of a value, and all observers of that value have begun, so that they can take effect at
-    /// once. Otherwise the earliest deadline decides: the candidate's own, or that of an observer of its value.
+    /// once. Otherwise the earliest deadline decides: the candidate's own, or that of an observer of its value. `now`
+    /// is the deadline of the operation that is ending.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
         if self.component.values.has_appends() {
@@ -479,6 +482,7 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
+    /// Adds an operation to the pending ones.
     fn enter(&mut self, op: usize) {
         let slot = self.slot[op];
         let (word, bit) = word_and_bit(slot);

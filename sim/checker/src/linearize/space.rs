@@ -1,7 +1,8 @@
 //! Assigns a number to each state of a component, and caches the effect of each operation on each state.
 //!
-//! In a register (one key, and one verb per operation), a state's number is the key's value. In other components, the
-//! states are stored in one long list, and numbered by their position.
+//! A *component* is a set of keys that can be checked independently of all others. A *register* is a component with one
+//! key, in which each operation has one verb (such as a get or a put). In a register, a state's number is the key's
+//! interned value. In other components, the states are stored in one long list, and numbered by their position.
 
 use super::{
     component::{Action, CompiledVerb, Component, NONE},
@@ -15,9 +16,9 @@ const STATE_WORDS_MAX: usize = 32 << 20;
 /// The known states, and the transitions between them.
 pub struct Space {
     key_count: usize,
-    /// `key_count` values for each state.
+    /// All states, one after the other. Each state consists of `key_count` values, one per key.
     states: Vec<u32>,
-    /// A hash table of the state numbers.
+    /// A hash table with open addressing that finds a state's number by its values. `u32::MAX` marks an empty slot.
     table: Vec<u32>,
     /// The cached results of [`Space::step`], by (operation, state).
     transitions: BTreeMap<(u32, u32), Option<u32>>,

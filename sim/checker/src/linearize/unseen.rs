@@ -1,15 +1,16 @@
-//! Finds writes with unknown outcomes that make no difference, so that they can be left out of a contradiction.
+//! Finds writes that have an unknown outcome and make no difference to the other operations. Such writes can be left
+//! out of a [contradiction](super::contradiction), the small set of operations that shows a violation.
 //!
-//! An *unknown write* is a write with an unknown outcome. Among the orders that explain a history, consider one with
-//! the fewest unknown writes. Each of these writes is then *used*: before the key is written again, some operation
-//! observes the written value, or observes that the key differs from some other value. Therefore a write can be left
-//! out in three cases:
+//! An *unknown write* is a write with an unknown outcome. Among the valid linearizations of a history, consider one in
+//! which the fewest unknown writes take effect. Each of these writes is then *used*: before the key is written again,
+//! some operation observes the written value, or a compare-and-swap fails because the key does not have the expected
+//! value. Therefore a write can be left out in three cases:
 //! - No operation uses its value.
 //! - The write begins after the end of every operation that could use it.
 //! - There are enough other, equal writes for all uses, and none of them began after this write. Each use needs only
 //!   one write, and a write that began earlier can replace a later one.
 //!
-//! This argument applies to keys that are read, written and swapped, with one verb in each operation. For keys with
+//! This argument applies to a key if each operation on it is a single get, put or compare-and-swap. For keys with
 //! appends, the module leaves out each append whose bytes occur in no observed value, and each put whose value is not a
 //! prefix of any observed value. A key with any other kind of operation keeps all its writes.
 
@@ -48,7 +49,7 @@ pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::Out) {
         let has_one_verb = operation.request.len() == 1;
         for verb in &operation.request {
-            // A count or list request reads many keys, so no write is left out of such a history.
+            // A count or list request reads many keys. If the history contains one, no write is left out.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
             match access(id, operation, verb, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
@@ -133,8 +134,8 @@ impl<'h> KeyAccesses<'h> {
         self.accesses.len() < old_len
     }
 
-    /// For each value: the last event at which the value could be used. The use may be indirect: a swap with an unknown
-    /// outcome may turn the value into another value that is used.
+    /// Maps each value to the last event at which the value could be used. The use may be indirect: a compare-and-swap
+    /// with an unknown outcome may turn the value into another value that is used.
     fn last_uses(&self, last_mismatch_deadline: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut last_uses: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {

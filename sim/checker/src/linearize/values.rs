@@ -4,6 +4,8 @@
 //! compare-and-swap. Any other value is *junk*, unless appends can turn it into an observable one. With appends, a
 //! value is represented by a range in the sorted list of observed values: the range holds all observed values that
 //! start with this value.
+//!
+//! A *component* is a part of the history that shares no keys with the rest, and is checked on its own.
 
 use super::space::mix;
 use std::collections::BTreeMap;
@@ -79,7 +81,8 @@ struct Node {
     length: u32,
 }
 
-/// The possible values of the keys in a component. The first two values of each key are *missing* and *junk*.
+/// The possible values of the keys in a component. Each key has two special values, *missing* and *junk*. The special
+/// values of all keys have the lowest numbers.
 pub struct Values<'a> {
     key_count: u32,
     observed: Interner<'a>,
@@ -157,12 +160,12 @@ impl<'a> Values<'a> {
         self.has_appends
     }
 
-    /// The value of a missing key.
+    /// The number that stands for the absence of `key`.
     pub fn missing(key: u32) -> u32 {
         2 * key
     }
 
-    /// Stands for every value that is never observed.
+    /// The number that stands for all values of `key` that no operation observes, not even after appends.
     pub fn junk(key: u32) -> u32 {
         2 * key + 1
     }
@@ -209,7 +212,8 @@ impl<'a> Values<'a> {
         result
     }
 
-    /// The value formed by appending `suffix` to the `length`-byte common prefix of the strings `from..to`.
+    /// The number of the value that results from appending `suffix` to a prefix. That prefix is the first `length`
+    /// bytes, which the key's sorted observed values at the positions `from..to` have in common.
     fn node(&mut self, key: u32, from: usize, to: usize, length: usize, suffix: &[u8]) -> u32 {
         let strings = &self.sorted[key as usize][from..to];
         let first = strings.partition_point(|string| string[length..] < *suffix);

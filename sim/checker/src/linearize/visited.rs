@@ -1,4 +1,8 @@
 //! Stores visited search states in a hash table and recognises a state that is dominated by a visited one.
+//!
+//! The terms are those of the module `search`. An *event* is the beginning or end of an operation. An operation is
+//! *taken* once it is in effect. A write *may end silently* if it might have taken effect unobserved, just before it
+//! was overwritten.
 
 use super::space::mix;
 
@@ -16,6 +20,7 @@ pub struct Visited {
     pub words: Vec<u64>,
     /// For each state: the previous state in its hash chain, and the hash of the state itself.
     chain: Vec<(u32, u64)>,
+    /// For each hash bucket: the newest state in its chain.
     table: Vec<u32>,
 }
 
@@ -25,9 +30,9 @@ impl Visited {
         Self { words_per_set, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }
     }
 
-    /// Whether a visited state equals or dominates this one; if not, stores this one. `sets` holds three bit sets: the
-    /// operations in effect, those that may end silently, and those with a known outcome. `taken_hash` is a hash of the
-    /// operations that are in effect and have a known outcome.
+    /// Returns true if a visited state equals or dominates the given state. Otherwise stores the given state, and
+    /// returns false. `sets` holds three bit sets: the operations in effect, those that may end silently, and those
+    /// with a known outcome. `taken_hash` is a hash of the operations that are in effect and have a known outcome.
     pub fn check_and_insert(&mut self, event: usize, key_state: u32, taken_hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
         let position = (event as u64) << 32 | u64::from(key_state);
@@ -47,7 +52,8 @@ impl Visited {
         false
     }
 
-    /// Whether the stored state dominates the new one. Both must have the same `position`, and all of these must hold:
+    /// Whether the stored state number `at` dominates the new state. Both must have the same `position` (the event and
+    /// the state of the keys), and all of these must hold:
     /// - Of the operations with a known outcome, the same ones are in effect in both states.
     /// - Every other operation that is in effect in the stored state is also in effect in the new state.
     /// - Every operation that may end silently in the new state may also do so in the stored state.

@@ -1,4 +1,5 @@
-//! Takes the order in which the cluster executed its log, and inserts the reads that bypassed the log.
+//! Builds a *witness*, a candidate for a linearization. It takes the order in which the cluster executed its log, and
+//! inserts the reads that bypassed the log.
 //!
 //! A read reports the revision that it saw, so it belongs after the request that created this revision and before the
 //! next change. The operations between two changes all see the same state. Their order only has to respect real time,
@@ -19,7 +20,7 @@ pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     let by_begin = |id: &usize| operations[*id].earliest();
     for &id in executed {
         let old_revision = replay.store.revision();
-        // A mismatch is found again and reported when the whole order is certified.
+        // A wrong result can be ignored here, because `certify` checks the whole order later and reports it.
         let _ = replay.step(id);
         if replay.store.revision() != old_revision {
             order.extend(

@@ -1,4 +1,5 @@
-//! A polynomial check for a single key with unique values, after Gibbons and Korach, *Testing shared memories* (1997).
+//! A polynomial-time check of linearizability for a single key to which no value is written twice. It follows Gibbons
+//! and Korach, *Testing shared memories* (1997).
 //!
 //! A write and the reads of its value form a group, because no other write can come between them. The paper calls such
 //! a group a *cluster*. Its *zone* is the interval between the earliest end and the latest beginning of its
@@ -7,7 +8,7 @@
 //! only if no read ends before its write begins, no two forward zones overlap, and no backward zone lies within a
 //! forward one.
 //!
-//! A write with an unknown outcome never ends. Such a write is ignored if nobody observed its value.
+//! A write with an unknown outcome is treated as if it never ended. Such a write is ignored if nobody read its value.
 
 use super::component::{Action, CompiledVerb, Component, NONE};
 
@@ -15,16 +16,17 @@ use super::component::{Action, CompiledVerb, Component, NONE};
 #[derive(Clone, Copy)]
 struct Cluster {
     write: u32,
-    /// The operation that ends first and the one that begins last. `NONE` for the initial value.
+    /// The operation that ends first. `NONE` for the initial value.
     first: u32,
+    /// The operation that begins last.
     last: u32,
     first_end: u64,
     last_begin: u64,
     was_read: bool,
 }
 
-/// Finds an order for a component, or operations that contradict each other. Returns `None` if the check does not
-/// apply.
+/// Finds a valid order for a component (an independent part of the history), or else operations that contradict each
+/// other. Returns `None` if the check does not apply.
 pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>> {
     let clusters = clusters(component)?;
     if let Err(orphan_read) = clusters {
@@ -97,6 +99,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     let mut clusters = vec![Cluster::EMPTY; component.values.count()];
     clusters[component.initial[0] as usize].first_end = 0;
     let mut initial_was_read = false;
+    // All values that nobody reads (*junk*) share one number, so each write of such a value needs its own cluster.
     let mut junk_clusters = Vec::new();
     for (at, op) in (0u32..).zip(&component.ops) {
         let CompiledVerb::Key(_, action) = component.verbs[op.verbs.0 as usize] else { return None };
@@ -141,7 +144,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     Some(Ok(clusters))
 }
 
-/// The writes and reads of the clusters in order.
+/// The ids of all operations, cluster by cluster: first the cluster's write, and then its reads.
 fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usize> {
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {

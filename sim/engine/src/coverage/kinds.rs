@@ -1,4 +1,5 @@
-//! The variants of messages, requests, answers and options. Each must occur in some run of a campaign.
+//! The variants of messages, requests, answers and options. Each variant is a coverage goal: it must occur in some run
+//! of a campaign (the combined runs of a sweep).
 //!
 //! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed. The
 //! variants in a `never` list are not coverage goals: they may occur, but need not.
@@ -58,7 +59,7 @@ kinds! {
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
-    // its predecessor has not timed out yet.
+    // the disk that it replaces has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     // `Login` is not a goal: the driver handles it, so it never reaches a node.
     Body {
@@ -76,7 +77,7 @@ kinds! {
     Denial { NoUser Credentials Forbidden };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
-    // The store never gives the `never` answers while replies stay below their size limit.
+    // The answers in the `never` list do not occur as long as replies stay below their size limit.
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
@@ -128,8 +129,8 @@ kinds! {
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
-    // `Divergence` and `State` are not goals: divergent state stops a leader only if no majority can agree with the
-    // leader's state.
+    // `Divergence` and `State` are not goals: a leader whose state has diverged stops only if so many members differ
+    // from it that no majority can agree with it.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };

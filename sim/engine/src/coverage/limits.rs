@@ -1,10 +1,10 @@
 //! The limits (boundary values) of numeric settings. The code that handles an extreme value is tested only by runs that
-//! use that value, so a campaign must cover every limit.
+//! use that value, so a campaign (a set of sweeps) must use every limit in some run.
 
 use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 
-/// The settings of one scenario directive, each with its limits (boundary values). If a limit is unreachable in a short
-/// run, or does nothing but block progress, the most extreme useful value is listed instead.
+/// The settings of one scenario directive, each with its limits (boundary values). If a short run cannot reach the
+/// true limit, or if that limit would prevent all progress, the most extreme useful value is listed instead.
 type Limits = &'static [(&'static str, &'static [&'static str])];
 
 pub const CLUSTER: Limits = &[
@@ -28,7 +28,8 @@ pub const CLUSTER: Limits = &[
 pub const WORKLOAD: Limits = &[
     ("keys", &["1", "200"]),
     ("in_flight", &["1", "64"]),
-    // The large value exceeds a journal block. It also exceeds every size threshold below which a payload is copied.
+    // A value of 5000 bytes is larger than a journal block. It is also too large for any code path that copies small
+    // payloads instead of sharing them.
     ("value", &["1", "5000"]),
     ("watches", &["0", "8"]),
     ("lockers", &["0", "16"]),

@@ -1,5 +1,6 @@
-//! The generator lowers these limits of the core, client, store and gateway, so that small simulated workloads reach
-//! them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
+//! The limits of the core, client, store and gateway that the scenario generator lowers, so that small simulated
+//! workloads reach them. Each limit is set by a key of a scenario's `cluster` directive. Reaching each limit is a
+//! coverage goal.
 
 use std::ops::RangeInclusive;
 
@@ -18,13 +19,14 @@ pub enum Cost {
     SessionExpiry,
     /// More round trips between a watching client and its member.
     WatchRoundTrips,
-    /// Replies of the store are shortened or refused. Only random requests and random etcd calls tolerate such replies.
+    /// Replies of the store are shortened or refused. Only the workloads of random requests and of random etcd calls
+    /// tolerate such replies.
     ShortReplies,
     /// Etcd calls are refused.
     RefusedCalls,
     /// A gateway opens more sessions, and keeps each of them alive.
     Sessions,
-    /// More messages on the link from a member to an etcd client.
+    /// A gateway's output is split into more messages on the link from the member to an etcd client.
     Segments,
 }
 
@@ -69,11 +71,11 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Refusals),
     limit("client_in_flight", 1..=4, Cost::Refusals),
     limit("client_operations", 2..=8, Cost::Refusals),
-    // The generator adds the number of clients minus one. So each client has room for one session, and a restarted
-    // client has no room for a second one.
+    // The generator adds an offset, so that the limit equals the number of clients. Each client then has room for one
+    // session, and a restarted client has no room for a second session.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
-    // The lowest values of these limits leave room for an operation on one key.
+    // The lowest values of the next six limits leave room for an operation on one key.
     limit("reply_bytes", 64..=160, Cost::ShortReplies),
     limit("range_keys", 1..=3, Cost::ShortReplies),
     limit("request_keys", 2..=3, Cost::ShortReplies),

@@ -1,11 +1,19 @@
 //! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
-//! The goals are: situations, marked by `sometimes!` where they are detected; the methods of etcd; the variants of
-//! messages and options ([`kinds`]); the limits of settings ([`limits`]); and the limits of the code ([`lowered`]). A
-//! campaign counts the runs that reach each goal, and `sim covers` fails if a goal is never reached or a counter stays
-//! at zero.
+//! The goals are:
+//! - situations ([`Mark`]), which `sometimes!` records where they are detected;
+//! - the methods of etcd;
+//! - the variants of messages and options ([`kinds`]);
+//! - the boundary values of settings ([`limits`]);
+//! - the limits of the code, which scenarios lower so that small workloads reach them ([`lowered`]).
+//!
+//! A campaign counts the runs that reach each goal. `sim covers` fails if a goal is never reached, or if one of the
+//! simulator's event counters stays at zero.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
+//!
+//! In the descriptions below, the *stable members* are those whose faults end (they are *healed*), and which must then
+//! make progress. A *claim* is a client's hold on a lock, on a permit of a semaphore, or on leadership in an election.
 
 mod kinds;
 pub(crate) mod limits;
@@ -48,7 +56,7 @@ marks! {
     TwoLeaders = "two_leaders",
     /// A new leader has not executed everything that is chosen.
     LeaderBehind = "leader_behind",
-    /// A new leader has to propose more than one index again.
+    /// A new leader has to re-propose at more than one index.
     LongRecovery = "long_recovery",
     /// A new leader proposes a no-op for an index at which no member of its quorum had a batch.
     HoleFilled = "hole_filled",
@@ -69,13 +77,13 @@ marks! {
     LateAfterThreeViews = "late_after_three_views",
     /// In one recovery, a member finds corrupt records, and also finds that its log is incomplete.
     RottenAndLost = "rotten_and_lost",
-    /// A disk is damaged while the other stable members depend on copies that a member has repaired.
+    /// After damage to a disk, the intact stable members form a phase 1 quorum only if repaired disks count.
     ReliesOnRepairedCopy = "repaired_copy_counts",
-    /// The newest record on a disk with eager seals is damaged.
+    /// The newest record on a disk is damaged, and the journal syncs two copies of each header (`Seal::Eager`).
     NewestRecordRots = "newest_record_rots",
     /// A leader dies before it has executed a chosen batch.
     LeaderDiesEarly = "leader_dies_early",
-    /// A process dies while it writes one half of its identity.
+    /// A process dies while it writes one half of its identity file.
     DiesInIdentityWrite = "dies_in_identity",
     /// A process dies during a group commit to a segment.
     DiesInGroupCommit = "dies_in_round",
@@ -97,7 +105,7 @@ marks! {
     LeaderNotStableMember = "leader_outside_core",
     /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
-    /// A commanded transfer of leadership succeeds.
+    /// A requested transfer of leadership succeeds.
     TransferDone = "transfer_done",
     /// A leader refuses a transfer, because no successor can lead, or its own proposals are not executed in time.
     TransferRefused = "transfer_refused",
@@ -119,7 +127,7 @@ marks! {
     RevisionFragmented = "revision_fragmented",
     /// A retried write gets the brief form of its reply, because the sessions had no room for the whole reply.
     BriefReply = "brief_reply",
-    /// The stable members answer a client during faults, after being undisturbed so long that an answer is required.
+    /// While other members have faults, the stable members are undisturbed so long that they must serve, and they do.
     ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
@@ -131,15 +139,15 @@ marks! {
     RebuiltWithLoss = "rebuilt_with_loss",
     /// A new cluster is restored from a backup of the run, or from its recovered state.
     BackupRestored = "backup_restored",
-    /// A state is restored from a base and at least two segments of an archive.
+    /// A state is restored from an archive: from a full backup and at least two segments of later changes.
     ArchiveReplayed = "archive_replayed",
     /// A compaction removes changes before they are archived, and a restore to a moment in that gap is refused.
     ArchiveGap = "archive_gap",
-    /// The follower of an archive deletes an old object.
+    /// The client that writes an archive deletes an old object.
     ArchivePruned = "archive_pruned",
-    /// A segment from a crashed follower of an archive is stored after the next follower has started.
+    /// The client that writes an archive crashes, and one of its segments is stored after its successor has started.
     ArchiveLateSegment = "archive_late_segment",
-    /// The members of a drill keep no journal.
+    /// The members keep no journal in a drill (a scripted test on a separate small cluster).
     WithoutPersistence = "without_persistence",
     /// A member that was removed stops.
     MemberLeft = "member_left",
@@ -153,7 +161,7 @@ marks! {
     ProclamationRefused = "proclamation_refused",
     /// An observer reports the winner of an election.
     LeaderObserved = "leader_observed",
-    /// The holder of a claim gets no answer to a refresh in time.
+    /// The holder of a claim refreshes its lease, and gets no answer in time.
     ClaimInDoubt = "claim_in_doubt",
     /// A holder loses its claim before it releases it.
     ClaimLost = "claim_lost",
@@ -161,7 +169,7 @@ marks! {
     ClaimGivenUp = "claim_given_up",
     /// The watch of a waiter or an observer ends, because the history is compacted.
     RecipeWatchCompacted = "recipe_watch_compacted",
-    /// A watch that a member has accepted ends, because its user has lost the right.
+    /// A watch that a member has accepted ends, because its user has lost the right to read the keys.
     WatchLostRight = "watch_lost_right",
     /// A request is denied, because its user was deleted or got a new password after the login.
     LoginOutdated = "login_outdated",
@@ -264,7 +272,7 @@ impl Coverage {
         self.set(FIRST_METHOD + METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 
-    /// Records that the run has reached the limit with this key.
+    /// Records that the run has reached a limit of the code. `key` is the limit's name in a scenario.
     pub fn record_limit(&mut self, key: &str) {
         self.set(FIRST_LOWERED + lowered::position(key));
     }

@@ -6,7 +6,8 @@ use super::{Coverage, Mark};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, PutLease, Range, Reply, Watch};
 
-/// The options that are set by fields of an operation or a watch. Options that are enum variants are counted directly.
+/// The options that are set by fields of an operation or a watch. An option that is already a variant of one of the
+/// store's enums needs no entry here, because it is counted as that variant.
 #[derive(Clone, Copy)]
 pub(super) enum StoreOption {
     RangeAtRevision,

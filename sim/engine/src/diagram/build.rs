@@ -30,18 +30,21 @@ pub struct Builder {
     diagram: Diagram,
     /// Messages that still have a copy in flight.
     in_flight: BTreeMap<MessageId, InFlight>,
+    /// The position of each kind of message in `diagram.kinds`.
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
     members: Vec<MemberState>,
+    /// For each paused lane, the time at which its pause began.
     paused_since: BTreeMap<u8, u64>,
     /// Disk operations that have not ended, each with its position in `diagram.writes`.
     writes: BTreeMap<(NodeId, IncarnationNumber, OpId), usize>,
     /// Client operations that have not ended, by (client, number), each with its position in `diagram.operations`.
     operations: BTreeMap<(u8, u32), usize>,
+    /// The cuts (blocked network links) that have not ended, numbered in the order in which they began.
     cuts: BTreeMap<u64, OpenCut>,
     /// The plan line that caused each cut.
     cut_causes: BTreeMap<BlockId, String>,
-    /// The latest action of the plan.
+    /// The text of the latest action in the plan, which is the scenario's list of faults and other actions.
     latest_action: String,
     /// The start time and added delay of each current slowdown. The key's flag is true for a disk, false for links.
     slowdowns: BTreeMap<(NodeId, bool), (u64, Length)>,
@@ -52,6 +55,7 @@ struct InFlight {
     position: usize,
     /// How many copies are still in flight.
     copies: u8,
+    /// The times at which copies began to wait for a paused receiver or on a clogged link, oldest first.
     held_since: Vec<u64>,
 }
 
@@ -66,6 +70,7 @@ struct OpenCut {
 #[derive(Default)]
 struct MemberState {
     down: Option<(u64, String)>,
+    /// The view that the member has promised. A candidate or a leader has promised its own view.
     follows: Option<(u64, View)>,
     candidate: Option<(u64, View)>,
     leads: Option<(u64, View)>,
@@ -140,8 +145,8 @@ impl Builder {
             | TraceEvent::Stopped { .. } => {
                 self.on_incarnation_event(at, event);
             }
-            TraceEvent::Paused { end: endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
-            TraceEvent::Resumed { end: endpoint } => self.end_pause(at, self.lane(*endpoint)),
+            TraceEvent::Paused { endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
+            TraceEvent::Resumed { endpoint } => self.end_pause(at, self.lane(*endpoint)),
             TraceEvent::NodeNote { node, note } => self.add_note(at, *node, note),
             TraceEvent::ClientNote { client, note } => {
                 let lane = self.nodes + client;
@@ -195,7 +200,8 @@ impl Builder {
         }
     }
 
-    /// The position of a view in `views`, which is in order of first appearance. `sort_views` renumbers the views.
+    /// The position of a view in `views`; a new view is appended. These positions are provisional: `sort_views`
+    /// replaces them at the end of the run.
     fn view_position(&mut self, view: View) -> usize {
         if let Some(position) = self.views.iter().rposition(|known| *known == view) {
             return position;
@@ -328,8 +334,8 @@ impl Builder {
                 }
                 return self.add_mark(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
             }
-            TraceEvent::Crashed { node, power: true } => (*node, "power lost".to_string()),
-            TraceEvent::Crashed { node, power: false } => (*node, "process crashed".to_string()),
+            TraceEvent::Crashed { node, lost_power: true } => (*node, "power lost".to_string()),
+            TraceEvent::Crashed { node, lost_power: false } => (*node, "process crashed".to_string()),
             TraceEvent::Fenced { node, fault } => (*node, format!("stopped itself: {fault}")),
             TraceEvent::Stopped { node } => (*node, "stopped cleanly".to_string()),
             other => unreachable!("{other:?} neither begins nor ends an incarnation"),
@@ -348,6 +354,7 @@ impl Builder {
         self.members[usize::from(node.0)].down = Some((at, text));
     }
 
+    /// Ends all spans of a member that belong to a view: its promise, its candidacy and its leadership.
     fn end_view_states(&mut self, at: u64, node: NodeId) {
         let member = &mut self.members[usize::from(node.0)];
         let ended = [
@@ -527,7 +534,7 @@ impl Builder {
 }
 
 /// The member that an action applies to, if that is known without the simulator's state. The parameter `it` is the
-/// member that `Target::It` stands for. Returns `None` for an isolation, because the diagram shows it as a cut.
+/// member that `Target::It` stands for. Returns `None` for an isolation, which the diagram shows as a cut.
 fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
     match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
         Target::Node(node) => Some(node),

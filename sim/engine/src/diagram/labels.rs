@@ -1,14 +1,16 @@
-//! Labels for the trace events of members and clients in a diagram: a short name, an importance, a sentence.
+//! Labels for the trace events of members and clients in a diagram. Each has a short name, a rank and a sentence.
 
 use crate::scenario::MessageKind;
 use iosdb_core::{Index, Note, View, client::ClientNote};
 
-/// How a diagram describes an event. The event's lane and time are not included.
+/// How a diagram describes an event. A label does not include the event's time, nor its lane (the member or
+/// client at which the event is drawn).
 pub struct Label {
-    /// A label of one or a few words.
+    /// The event's name, in one or a few words.
     pub what: &'static str,
-    /// Its importance, from 1 (highest) to 3.
+    /// The event's importance, from 1 (highest) to 3 (lowest).
     pub rank: u8,
+    /// A sentence that describes the event.
     pub text: String,
     /// The log index that the event refers to.
     pub index: Option<Index>,
@@ -17,7 +19,7 @@ pub struct Label {
 }
 
 /// The label of a member's trace event. An event gets the lowest importance if another element of the diagram already
-/// shows it.
+/// shows that event.
 pub fn note_label(note: &Note) -> Label {
     let (what, rank, view, index) = match note {
         Note::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),

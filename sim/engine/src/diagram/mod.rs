@@ -31,7 +31,7 @@ use model::Diagram;
 /// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_EVENTS_MAX: usize = 20_000;
 
-/// The part of a run to show. It is unrelated to the window of the protocol.
+/// The part of a run to show: a time window and a limit on the number of events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
     /// Hides everything that ended before this time, in nanoseconds.
@@ -93,7 +93,7 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let (omitted, format_millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
     if omitted > 0 {
         let why = if diagram.size() < events_in_window {
-            format!("a page shows {} at most, and keeps the latest", window.events_max)
+            format!("a page shows {} events at most, and keeps the latest ones", window.events_max)
         } else {
             "only this period was asked for".to_string()
         };

@@ -1,5 +1,5 @@
-//! The data model of the page. Times are in nanoseconds, and members and clients are identified by the number of their
-//! lane.
+//! The data model of the web page that shows a simulated run as a diagram. Times are in nanoseconds. Each member and
+//! each client has a *lane* (its timeline in the diagram), and is identified by the number of that lane.
 
 use serde::Serialize;
 
@@ -27,13 +27,13 @@ pub struct Diagram {
     pub kinds: Vec<Kind>,
     /// Messages, sorted by the time of sending.
     pub messages: Vec<Message>,
-    /// States of a lane over a period of time.
+    /// The periods in which a lane is in some state, such as down or leading.
     pub spans: Vec<Span>,
     /// Events at a single moment.
     pub marks: Vec<Mark>,
     pub writes: Vec<Write>,
     pub operations: Vec<Operation>,
-    /// Partitions, isolations, cuts and clogs.
+    /// The periods in which links lose or hold messages: the faults `partition`, `isolate`, `cut` and `clog`.
     pub cuts: Vec<Cut>,
 }
 
@@ -71,7 +71,7 @@ pub struct Kind {
     pub family: &'static str,
 }
 
-/// A message with all its copies.
+/// A message with all its copies. There are several copies if the network duplicates the message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Message {
     /// The sender's lane.
@@ -148,13 +148,13 @@ pub enum LaneState {
 /// An event at a single moment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Mark {
-    /// Its lane; `None` for events of the whole cluster, which are drawn in the margin.
+    /// The event's lane; `None` for events of the whole cluster, which are drawn in the margin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<u8>,
     pub at: u64,
     /// A label of one or a few words.
     pub what: &'static str,
-    /// Its importance: 1 changes the course of a run, 2 is progress, 3 is detail.
+    /// The importance of the event: 1 if it changes the course of the run, 2 if it shows progress, 3 if it is a detail.
     pub rank: u8,
     pub text: String,
     /// The log index that the event refers to.
@@ -174,7 +174,7 @@ pub struct Write {
     /// The time at which the write ended.
     pub to: u64,
     pub how: WriteStatus,
-    /// The kind of operation, its file, and the journal facts that it contains.
+    /// The kind of disk operation, its file, and the [facts](iosdb_core::journal::Fact) that it makes durable.
     pub text: String,
     /// The first log index that the write refers to.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -223,7 +223,7 @@ pub enum OperationStatus {
 pub struct Cut {
     pub from: u64,
     pub to: u64,
-    /// The cause, usually a line of the plan.
+    /// The cause, usually a line of the scenario's fault plan.
     pub text: String,
     /// Pairs of sending and receiving lanes.
     pub links: Vec<(u8, u8)>,
@@ -244,7 +244,7 @@ pub struct Counts {
     pub pauses: usize,
     /// Periods in which a member led.
     pub leaders: usize,
-    /// Partitions, isolations, cuts and clogs.
+    /// Periods in which links lost or held messages.
     pub cuts: usize,
     pub writes: usize,
     /// Disk operations that became durable.

@@ -59,7 +59,8 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     let names: Vec<&str> = diagram.lanes.iter().map(|lane| lane.name.as_str()).collect();
     assert_eq!(names, ["n0", "n1", "n2", "c0", "c1"]);
     let counts = diagram.counts();
-    // Each member was down before its first start, one lost power later, and one crashed at the end.
+    // There are five periods of downtime: each of the three members was down before its first start, one member lost
+    // power later, and one member crashed at the end.
     assert_eq!((counts.downs, counts.pauses, counts.cuts), (5, 1, 1), "{counts:?}");
     assert!(counts.leaders > 0 && counts.crosses > 0 && counts.operations > 30, "{counts:?}");
     let cut = &diagram.cuts[0];
@@ -115,7 +116,7 @@ fn page_size_is_limited_and_truncation_is_reported() {
     assert!(truncated.size() <= 100 && truncated.size() > 50, "{}", truncated.size());
     let left_out = truncated.left_out.as_deref().expect("the omission is reported");
     let numbers = format!("{} of {} events are left out", whole.size() - truncated.size(), whole.size());
-    assert!(left_out.contains(&numbers) && left_out.contains("100 at most"), "{left_out}");
+    assert!(left_out.contains(&numbers) && left_out.contains("100 events at most"), "{left_out}");
     assert_eq!(truncated.shown.1, truncated.ended, "the end of the run is kept");
 
     let part = diagram_of(SCENARIO_WITH_MARKUP, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });

@@ -1,8 +1,8 @@
 //! The canonical form of a node: the part of its state that decides what it does next.
 //!
-//! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search must treat them as
-//! one state, or it would never end. The node's fields are private, but its `Debug` output shows them. That text is
-//! reduced as follows:
+//! Two sequences of events often lead to node states that differ only in clocks, counters and file positions. The
+//! search must treat such states as one, or it would never end. The node's fields are private, but its `Debug` output
+//! shows them. That text is reduced as follows:
 //! - fields in [`IGNORED_FIELDS`] are left out, as is most of the journal, because the search tracks the journal's
 //!   content separately;
 //! - a time is replaced by its relation to the node's clock: past, present or future. That is enough, because time
@@ -10,9 +10,9 @@
 //! - a journal position is replaced by its distance from the durable position;
 //! - a retry count is capped at the value beyond which more retries change nothing.
 //!
-//! A mistake here would merge nodes that behave differently, and so hide behaviour. Therefore the search takes
-//! samples of merged nodes, feeds the same events to both nodes of each pair, and compares the results
-//! ([`super::search::Search::check`]).
+//! A mistake here would merge node states that behave differently, so some behaviour would never be explored. Therefore
+//! the search samples pairs of nodes with the same canonical form, feeds the same events to both nodes of each pair,
+//! and compares the results ([`super::search::Search::check`]).
 
 use super::tables::FETCHES_MAX;
 use iosdb_core::{Span, Time};
@@ -38,13 +38,14 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
-/// The field that counts heartbeats. It is ignored if no client reads, because the search then does not explore answers
-/// to heartbeats.
+/// The field that counts rounds of heartbeats. It is ignored if no client sends reads, because the search then does not
+/// explore answers to heartbeats.
 const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.
 const RETRANSMISSIONS_MAX: u64 = 4;
-/// After this many stalls, a snapshot transfer can be replaced by another one. Further stalls have no effect.
+/// A snapshot transfer *stalls* each time it has to retry a request. After this many stalls, the transfer can be
+/// replaced by another transfer. Further stalls have no effect.
 const STALLS_MAX: u64 = 2;
 
 /// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no
@@ -60,7 +61,7 @@ struct Canonicalizer<'a> {
     crash_free: bool,
     has_readers: bool,
     journal: &'a str,
-    /// The sequence numbers of the last durable record and of the last durable identity change.
+    /// The sequence numbers of the last durable record and of the last durable change to the disk's identity file.
     durable: (u64, u64),
 }
 
@@ -83,7 +84,8 @@ impl Canonicalizer<'_> {
             let word = &text[start..at];
             let is_field = bytes[at..].starts_with(b": ");
             let Some(replacement) = self.replacement_for(word, is_field, &text[at..]) else { continue };
-            // A time is a single word. Every other replaced word is followed by a value, which is skipped too.
+            // A field name and `Ticket` are followed by a value, which the replacement covers too. The only other kind
+            // of replaced word is a time, which has no such value.
             if is_field || word == "Ticket" {
                 at += value_len(&text[at..]);
             }

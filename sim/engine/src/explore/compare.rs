@@ -1,8 +1,8 @@
-//! Checks that merged members behave alike.
+//! Checks that the member states which the search has merged behave alike.
 //!
-//! The search merges members with equal canonical forms. This module feeds the same events to two such members. If
-//! their successors also have equal canonical forms and send the same messages, then no later event can tell them
-//! apart either.
+//! The search merges two states of a member, and explores only one of them, if their canonical forms are equal. This
+//! module feeds the same events to two such states. If their successor states also have equal canonical forms and send
+//! the same messages, then no later event can tell them apart either.
 
 use super::{
     member::{Environment, ExploredMember},
@@ -10,11 +10,11 @@ use super::{
 };
 use std::collections::BTreeSet;
 
-/// Maximum number of messages that are delivered to one pair of merged members.
+/// Maximum number of messages that are delivered to one pair of merged states.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the member that it was merged into, whose id is `kept_id`. The error names the event after
-/// which they differ.
+/// Compares the state `member` with the state that it was merged into, whose id is `kept_id`. The error names the event
+/// after which they differ.
 pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[kept_id as usize];
     let crash = (!member.is_crash_free()).then_some(EventCode::crash(true));

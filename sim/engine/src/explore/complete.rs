@@ -28,12 +28,13 @@ pub struct Explored {
 pub enum Verdict {
     /// The steps of this trail violate a property. No shorter trail violates any property.
     Violated(Finding, Box<Trail>),
-    /// No visited state violates a property. The numbers show how thoroughly the assumptions of the search were
-    /// checked.
+    /// No visited state violates a property. The search assumes that the member states which it merges behave alike,
+    /// and that the messages which it prunes have no effect. The counts show how many pairs of merged states were
+    /// compared, and how many messages were pruned.
     Holds { merged_pairs: usize, pruned_messages: usize, seconds: f64 },
 }
 
-/// Explores one set-up. Fails if the settings are invalid, or if the search cannot be relied on.
+/// Explores one set-up. Fails if the settings are invalid, or if an assumption of the search turns out to be false.
 pub fn explore(setup: &Setup, limits: Limits) -> Result<Explored, String> {
     let mut unprunable_kinds = BTreeSet::new();
     loop {

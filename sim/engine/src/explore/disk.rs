@@ -1,4 +1,4 @@
-//! The disk of an explored member: the operations that have taken effect, in order.
+//! A member's disk during state-space exploration: the operations that have taken effect, in order.
 //!
 //! A disk is copied with every step and read only after a crash, so it does not store the files. It stores a shared
 //! list of operations, which is cheap to copy.
@@ -27,15 +27,16 @@ struct CompletedOperation {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// For each index, the last acceptance that was stored while the index was not yet known to be committed. A restart
-    /// ignores acceptances that were stored once the index was known to be committed.
+    /// For each index, the last acceptance that was stored before the index was known to be committed. A restart
+    /// ignores any later acceptance at that index.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,
     commit_index: Index,
 }
 
 impl Disk {
-    /// Records that an operation has become durable. Returns the journal facts that are durable as a result.
+    /// Records that an operation has become durable. Returns the journal facts, such as promises and acceptances, that
+    /// are durable as a result.
     pub fn perform(&mut self, action: DiskAction) -> Vec<Fact> {
         let facts = self.durability.durable(&action, |_| {});
         self.last = Some(Arc::new(CompletedOperation { previous: self.last.take(), action }));

@@ -61,21 +61,22 @@ pub enum Event {
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
-        /// Whether no further crash follows on this path of the search.
+        /// Whether this crash is the last one on this path of the search.
         is_last_crash: bool,
     },
     /// Another member has restarted as `incarnation`.
     Restarted {
         peer: NodeId,
         incarnation: Incarnation,
-        /// Whether no further crash follows on this path of the search.
+        /// Whether this crash is the last one on this path of the search.
         is_last_crash: bool,
     },
 }
 
-/// Facts about a member that stay true even if it crashes, so other members can rely on them permanently.
+/// What a member has done in all its incarnations. These facts stay true even if the member crashes, so other members
+/// can rely on them permanently.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Record {
+pub struct MemberHistory {
     /// Every acceptance that was ever durable here.
     pub accepted: BTreeSet<(Index, View, Digest)>,
     /// Every batch that was ever known to be committed here.
@@ -88,7 +89,7 @@ pub struct Record {
     pub reads: u8,
 }
 
-impl Record {
+impl MemberHistory {
     pub fn last_executed(&self) -> Index {
         self.executed.last_key_value().map_or(Index::ZERO, |(index, _)| *index)
     }
@@ -123,14 +124,14 @@ pub struct ExploredMember {
     disk: Disk,
     /// Disk operations in progress, in the order in which they were started.
     pending: VecDeque<(OpId, DiskAction)>,
-    /// Everything that the member has ever accepted, committed, executed and promised. Despite the name, this is not a
-    /// journal record.
-    pub record: Record,
+    /// Everything that the member has ever accepted, committed, executed and promised.
+    pub history: MemberHistory,
     /// Whether the member is the leader, according to its own trace events.
     pub is_leader: bool,
-    /// Whether the member leads and accepts requests.
+    /// Whether the member leads, has finished its recovery, and so accepts requests.
     pub accepts_requests: bool,
-    /// Whether no crash will follow. If so, every disk operation is completed at once, and nobody reads the disk again.
+    /// Whether crashes are ruled out from now on. If so, every disk operation is completed at once, and nobody reads
+    /// the disk again.
     crash_free: bool,
     /// The view of the member's latest candidacy in this incarnation.
     pub candidate_view: View,
@@ -150,7 +151,7 @@ impl ExploredMember {
     pub fn open(
         config: &NodeConfig,
         program: &Program,
-        (disk, record): (Disk, Record),
+        (disk, history): (Disk, MemberHistory),
         now: Time,
         sent: &mut Vec<Sent>,
     ) -> Result<Self, Finding> {
@@ -162,7 +163,7 @@ impl ExploredMember {
             now,
             disk,
             pending: VecDeque::new(),
-            record,
+            history,
             is_leader: false,
             accepts_requests: false,
             crash_free: false,
@@ -190,7 +191,7 @@ impl ExploredMember {
         usize::from(self.id.0)
     }
 
-    /// Whether no crash will follow.
+    /// Whether crashes are ruled out from now on.
     pub fn is_crash_free(&self) -> bool {
         self.crash_free
     }
@@ -258,13 +259,15 @@ impl ExploredMember {
         }
     }
 
-    /// Checks the answer to a read. The member has evaluated the read on its state after the index `applied`.
+    /// Checks the answer to a read. When the member evaluated the read, it had executed the log up to `applied`.
     fn on_reply(&mut self, response: &ClientResponse, applied: Index) {
         let RequestKey::Tag(tag) = response.key() else { return };
         let Some(must_see) = self.pending_reads.remove(&tag) else { return };
         if matches!(response, ClientResponse::Read { .. }) && applied < must_see {
-            let text =
-                format!("{} answers a read at index {applied}, but {must_see} was executed before it began", self.id);
+            let text = format!(
+                "{} answers a read at index {applied}, but index {must_see} was executed before the read began",
+                self.id
+            );
             self.report_violation(Oracle::Read, text);
         }
     }
@@ -276,8 +279,8 @@ impl ExploredMember {
                 return;
             }
             self.feed(Input::Wake, sent);
-            // Writes of the journal's id slots complete immediately. Nothing depends on those slots, because the search
-            // does not damage disks.
+            // Writes of the journal's id slots (second copies of record headers) complete immediately. Nothing depends
+            // on those slots, because the search does not damage disks.
             while let Some(position) = self.pending.iter().position(|(_, action)| is_seal(action)) {
                 self.complete(position, sent);
             }
@@ -300,14 +303,14 @@ impl ExploredMember {
         for fact in self.disk.perform(action) {
             match fact {
                 Fact::Accepted { view, index, digest } => {
-                    let is_new = self.record.accepted.insert((index, view, digest));
-                    if is_new && self.record.highest_promise.is_some_and(|highest_promise| view < highest_promise) {
+                    let is_new = self.history.accepted.insert((index, view, digest));
+                    if is_new && self.history.highest_promise.is_some_and(|highest_promise| view < highest_promise) {
                         let text = format!("{} accepts index {index} in view {view} below its promise", self.id);
                         self.report_violation(Oracle::Acceptance, text);
                     }
                 }
                 Fact::Committed { index, digest } => {
-                    self.record.committed.insert((index, digest));
+                    self.history.committed.insert((index, digest));
                 }
                 _ => {}
             }
@@ -367,10 +370,10 @@ impl ExploredMember {
     fn on_note(&mut self, note: &Note) {
         match note {
             Note::Committed { index, digest, .. } => {
-                self.record.committed.insert((*index, *digest));
+                self.history.committed.insert((*index, *digest));
             }
             Note::Applied { index, state_hash, .. } => {
-                let previous = self.record.executed.insert(*index, *state_hash);
+                let previous = self.history.executed.insert(*index, *state_hash);
                 if previous.is_some_and(|previous| previous != *state_hash) {
                     let text = format!("{} executes index {index} twice, with different results", self.id);
                     self.report_violation(Oracle::Application, text);
@@ -394,7 +397,7 @@ impl ExploredMember {
             | PeerMessage::HeartbeatAck { view, .. } => *view,
             _ => return,
         };
-        self.record.highest_promise = self.record.highest_promise.max(Some(view));
+        self.history.highest_promise = self.history.highest_promise.max(Some(view));
     }
 
     // ---- Events.
@@ -455,8 +458,8 @@ impl ExploredMember {
     fn request(&mut self, env: &Environment, sent: &mut Vec<Sent>) {
         let index = self.last_index().next();
         let requests = match env.replacement.clone() {
-            Some(Replacement { change, report: (from, standing) }) if (self.id, index) == (NodeId(0), Index(1)) => {
-                self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(standing)) }, sent);
+            Some(Replacement { change, report: (from, status) }) if (self.id, index) == (NodeId(0), Index(1)) => {
+                self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(status)) }, sent);
                 Vec::from([ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true })])
             }
             _ => env.program.requests(index),
@@ -472,11 +475,11 @@ impl ExploredMember {
         let serves_quorum_reads = env.configs[self.position()].options.participant_read;
         let mode = if serves_quorum_reads { ReadMode::Participant } else { ReadMode::Leader };
         // All other requests have the tag 0.
-        let tag = u64::from(self.record.reads) + 1;
+        let tag = u64::from(self.history.reads) + 1;
         self.pending_reads.insert(tag, must_see);
         let request = ClientRequest::new(tag, Body::Read { mode, payload: Bytes::new() });
         self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
-        self.record.reads += u8::from(self.pending_reads.contains_key(&tag));
+        self.history.reads += u8::from(self.pending_reads.contains_key(&tag));
     }
 
     /// Delivers a `Hello` from `peer`.
@@ -516,7 +519,7 @@ impl ExploredMember {
     /// The possible states of the member after a crash: one for each subset of the pending disk operations that could
     /// have completed.
     fn crash_outcomes(&self, is_last_crash: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
-        let mut outcomes_by_completed_ops: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
+        let mut outcomes_by_completed_ops: BTreeMap<Vec<OpId>, (Disk, MemberHistory, Vec<Sent>)> = BTreeMap::new();
         let mut worklist = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
         while let Some((completed, state, sent)) = worklist.pop() {
             for position in 0..state.pending.len() {
@@ -526,24 +529,25 @@ impl ExploredMember {
                 state.complete(position, &mut sent);
                 worklist.push((completed, state, sent));
             }
-            outcomes_by_completed_ops.entry(completed).or_insert((state.disk, state.record, sent));
+            outcomes_by_completed_ops.entry(completed).or_insert((state.disk, state.history, sent));
         }
         outcomes_by_completed_ops
             .into_values()
-            .map(|(disk, record, sent)| self.restarted(disk, record, sent, is_last_crash, env))
+            .map(|(disk, history, sent)| self.restarted(disk, history, sent, is_last_crash, env))
             .collect()
     }
 
+    /// The member after it has restarted from `disk` and greeted its peers, with the messages that it sent.
     fn restarted(
         &self,
         disk: Disk,
-        record: Record,
+        history: MemberHistory,
         mut sent: Vec<Sent>,
         is_last_crash: bool,
         env: &Environment,
     ) -> (ExploredMember, Vec<Sent>) {
         let config = &env.configs[usize::from(self.id.0)];
-        let mut member = match Self::open(config, &env.program, (disk, record), self.now, &mut sent) {
+        let mut member = match Self::open(config, &env.program, (disk, history), self.now, &mut sent) {
             Ok(member) => member,
             Err(finding) => return (Self { finding: Some(finding), ..self.clone() }, sent),
         };
@@ -557,7 +561,7 @@ impl ExploredMember {
         member.sync(&mut sent);
         let promised = member.promised();
         if let Some(highest_promise) =
-            member.record.highest_promise.filter(|highest_promise| promised < *highest_promise)
+            member.history.highest_promise.filter(|highest_promise| promised < *highest_promise)
         {
             let text = format!("{} restarts with a promise of {promised}, but has promised {highest_promise}", self.id);
             member.report_violation(Oracle::Promise, text);
@@ -586,8 +590,8 @@ impl ExploredMember {
             return format!("{:?}{:?}", self.id, self.finding);
         }
         let mut text = canonical_form(&self.text(), self.now, self.crash_free, self.has_readers);
-        let Self { record, is_leader, accepts_requests, crash_free, pending_reads, .. } = self;
-        write!(text, "{record:?}{is_leader}{accepts_requests}{crash_free}{pending_reads:?}")
+        let Self { history, is_leader, accepts_requests, crash_free, pending_reads, .. } = self;
+        write!(text, "{history:?}{is_leader}{accepts_requests}{crash_free}{pending_reads:?}")
             .expect("writing to a string cannot fail");
         if !self.crash_free {
             write!(text, "{:?}", self.disk.summary).expect("writing to a string cannot fail");
@@ -605,7 +609,8 @@ impl ExploredMember {
     }
 }
 
-/// Whether an operation writes only id slots and commit indexes.
+/// Whether an operation is a *seal* of the journal: it writes only id slots (second copies of record headers) and
+/// commit indexes.
 fn is_seal(action: &DiskAction) -> bool {
     let DiskAction::Write { file: FileId::Segment(segment), writes } = action else { return false };
     facts(FileId::Segment(*segment), writes)

@@ -1,13 +1,20 @@
-//! A bounded exhaustive search over the real core: every order, loss, delay and repetition of messages, elections at
-//! any time, and crashes at any write. This is explicit-state model checking, with the implementation as the model.
+//! A bounded exhaustive search over the real core. The search delivers messages in every order, and loses, delays or
+//! repeats them. It starts elections at any time, and crashes members at any write. This is explicit-state model
+//! checking, with the implementation as the model.
 //!
 //! ```text
-//! setup     the cluster and the bounds              program: what members run, and what clients write
-//! member    a node and its disk as one value, and its next states after an event    canonical: state equivalence
-//! tables    each distinct member, message and step, computed once                   compare: tests the equivalence
-//! search    breadth-first over all states of the cluster                            oracles: the checked properties
-//! trail     the steps to a violation, as text       replay: runs and draws those steps
-//! complete  a whole exploration of one setup
+//! setup      the cluster, and the bounds of the search
+//! program    the service that members run, and the writes that clients send
+//! member     a node and its disk as one value, and its possible states after an event
+//! disk       the disk of a member
+//! canonical  the canonical form of a node, which decides whether two states count as equal
+//! compare    checks that states which count as equal behave alike
+//! tables     stores each distinct member state, message and step once
+//! search     the breadth-first search over all states of the cluster
+//! oracles    the checked properties
+//! trail      the steps to a violation, as text
+//! replay     runs the steps of a trail, and records a trace of them
+//! complete   a whole exploration of one setup
 //! ```
 //! Sent messages form a set that only grows: each can arrive at any time, any number of times, or never. So loss, delay
 //! and repetition need no steps of their own. `docs/exploring.md` says how to use the search, and what the search

@@ -1,18 +1,19 @@
-//! The oracles of the search. They check a state, not the path that led to it. A state includes all past acceptances.
+//! The oracles of the state-space search. They check a single state, not the path that led to it. That is enough,
+//! because a state also records every batch that each member has ever accepted.
 
 use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;
 use iosdb_core::{Digest, Index, NodeId, NodeSet, QuorumSystem, View};
 use std::collections::BTreeMap;
 
-/// The first violated property. `quorums` holds the quorum system of each epoch.
+/// Returns the first violated property, if any. `quorums` holds the quorum system of each epoch.
 pub fn first_violation(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<Finding> {
     if let Some(finding) = members.iter().find_map(|member| member.finding.clone()) {
         return Some(finding);
     }
     let mut acceptors: BTreeMap<(Index, View, Digest), NodeSet> = BTreeMap::new();
     for member in members {
-        for accepted in &member.record.accepted {
+        for accepted in &member.history.accepted {
             acceptors.entry(*accepted).or_default().insert(member.id());
         }
     }
@@ -23,12 +24,13 @@ pub fn first_violation(members: &[&ExploredMember], quorums: &[QuorumSystem]) ->
         }
         let (first_view, known_digest) = *chosen.entry(*index).or_insert((*view, *digest));
         if known_digest != *digest {
-            let text =
-                format!("at index {index}, view {first_view} has chosen {known_digest}, and view {view} {digest}");
+            let text = format!(
+                "at index {index}, view {first_view} has chosen {known_digest}, but view {view} has chosen {digest}"
+            );
             return Some((Oracle::Agreement, text));
         }
     }
-    let committed = members.iter().flat_map(|member| member.record.committed.iter().map(|batch| (member.id(), batch)));
+    let committed = members.iter().flat_map(|member| member.history.committed.iter().map(|batch| (member.id(), batch)));
     let is_not_chosen =
         |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, chosen_digest)| chosen_digest != digest);
     let found = committed.into_iter().find(|(_, (index, digest))| is_not_chosen(index, digest));
@@ -42,12 +44,13 @@ pub fn first_violation(members: &[&ExploredMember], quorums: &[QuorumSystem]) ->
 fn different_states(members: &[&ExploredMember]) -> Option<Finding> {
     let mut states: BTreeMap<Index, (NodeId, u64)> = BTreeMap::new();
     for member in members {
-        for (index, state) in &member.record.executed {
+        for (index, state) in &member.history.executed {
             let (first_node, first_state) = *states.entry(*index).or_insert((member.id(), *state));
             if first_state != *state {
                 let node = member.id();
-                let text =
-                    format!("after index {index}, {node} has state {state:016x}, and {first_node} {first_state:016x}");
+                let text = format!(
+                    "after index {index}, {node} has state {state:016x}, but {first_node} has state {first_state:016x}"
+                );
                 return Some((Oracle::Application, text));
             }
         }

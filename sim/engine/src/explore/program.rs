@@ -1,4 +1,4 @@
-//! The service that explored members run, and the writes that their clients send.
+//! The workload of an exploration: the service that the members run, and the writes that their clients send.
 
 use crate::subject::AnyService;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ impl Program {
             let session = SessionId { index: Index(0), position: 0 };
             return Vec::from([write(session, index.0, Bytes::from_static(b"ping"))]);
         };
-        // A session's id is the log position of its registration, so one batch can register and use it.
+        // A session's id is the log position of its registration, so one batch can register a session and use it.
         let session = SessionId { index, position: 0 };
         Vec::from([ClientRequest::new(0, Body::Register), write(session, 1, payload.clone())])
     }

@@ -1,4 +1,5 @@
-//! Runs a [`Trail`], one step at a time, with the same members and oracles as the search.
+//! Replays a [`Trail`], a recorded path of the exhaustive search. The replay takes one step at a time, with the same
+//! members and oracles as the search.
 
 use super::{
     member::{Environment, Event, ExploredMember, Finding},
@@ -24,7 +25,7 @@ pub struct Replay {
     members: Vec<ExploredMember>,
     env: Environment,
     /// The maximum number of crashes in the trail.
-    crashes: u8,
+    crashes_max: u8,
     /// All messages, in the order in which they were first sent, each with the number of deliveries.
     sent: Vec<(Message, u8)>,
     /// How many steps were taken so far.
@@ -45,7 +46,8 @@ impl Replay {
     pub fn begin(setup: &Setup) -> Result<Self, String> {
         let InitialCluster { mut members, env } = setup.bootstrap()?;
         members.iter_mut().for_each(ExploredMember::start_trace);
-        let mut replay = Self { members, env, crashes: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
+        let mut replay =
+            Self { members, env, crashes_max: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
         for node in setup.cluster.members() {
             replay.record_event(TraceEvent::Started { node, incarnation: 1 });
         }
@@ -56,8 +58,8 @@ impl Replay {
         self.trace.push((Time(self.steps * STEP_NANOS), event));
     }
 
-    /// How a [`Step::Deliver`] names this message: by its subject, and by its position among the sent messages with the
-    /// same sender, receiver and subject. The first position is 1.
+    /// Returns what identifies this message in a [`Step::Deliver`]: its [`Subject`], and its position among the sent
+    /// messages with the same sender, receiver and subject. The first position is 1.
     pub fn identify(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut matching = self.matching_positions(message.from, message.to, subject);
@@ -79,7 +81,7 @@ impl Replay {
             Step::Campaign(view) => self.apply_event(view.node, &Event::Campaign { view: *view }, 0)?,
             Step::Write(node) => self.apply_event(*node, &Event::Request, 0)?,
             Step::Read(node) => {
-                let last_executed = self.members.iter().map(|member| member.record.last_executed());
+                let last_executed = self.members.iter().map(|member| member.history.last_executed());
                 self.apply_event(*node, &Event::Read { must_see: last_executed.max().unwrap_or_default() }, 0)?;
             }
             Step::Sync(node) => self.apply_event(*node, &Event::Sync, 0)?,
@@ -103,8 +105,8 @@ impl Replay {
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
         let restarts = |member: &ExploredMember| member.incarnation().0 - 1;
-        let is_last_crash = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
-        self.record_event(TraceEvent::Crashed { node, power: true });
+        let is_last_crash = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes_max);
+        self.record_event(TraceEvent::Crashed { node, lost_power: true });
         self.apply_event(node, &Event::Crash { is_last_crash }, variant)?;
         let incarnation = self.members[position(node)].incarnation();
         for other in (0..self.members.len()).map(|id| NodeId(id as u8)).filter(|other| *other != node) {
@@ -117,7 +119,7 @@ impl Replay {
         let member = self.members.get(position(node)).ok_or_else(|| format!("there is no {node}"))?;
         let mut results = member.successors(event, &self.env);
         if variant >= results.len() {
-            return Err(format!("there are only {} variants of this step, from 0", results.len()));
+            return Err(format!("this step has only {} variants, which are numbered from 0", results.len()));
         }
         let (mut member, sent) = results.swap_remove(variant);
         for event in member.take_trace() {

@@ -1,8 +1,8 @@
 //! Breadth-first search over all states of a cluster.
 //!
-//! The states at each depth are divided among threads. The threads read the tables, but never write them. Missing
-//! entries are computed between the parallel passes, and inserted in a fixed order. So the result does not depend on
-//! the number of threads, and a violation is reached by a shortest path.
+//! The states at each depth are divided among threads. The threads read the [`Tables`] of known member states, messages
+//! and steps, but never write them. Missing entries are computed between the parallel passes, and inserted in a fixed
+//! order. So the result does not depend on the number of threads, and a violation is reached by a shortest path.
 //!
 //! A *step of a member* is one event in one state of that member; the tables hold its results. A *step of the cluster*
 //! is an edge of the search: normally one step of one member. A crash is one step of every member.
@@ -57,11 +57,9 @@ struct Edge {
 
 /// A successor state that a thread has found. It is added to the search unless an equal state was added first.
 struct Candidate {
-    /// The hash of the whole state, not the [`Key`] of a step.
-    key: u64,
+    state_hash: u64,
     members: [u32; MEMBERS_MAX],
-    /// The hash of the pool, not its id.
-    pool: u64,
+    pool_hash: u64,
     /// The messages of the pool, as a range of [`WorkerResult::messages`].
     messages: Range<usize>,
     edge: Edge,
@@ -111,13 +109,13 @@ impl fmt::Display for Report {
         let Self { states, depth, unexpanded_states, members, steps, .. } = self;
         writeln!(
             f,
-            "  {states} states in up to {depth} steps, from {steps} distinct steps of {members} distinct members"
+            "  {states} states in up to {depth} steps, built from {members} member states and {steps} member steps"
         )?;
         match (&self.counterexample, unexpanded_states) {
             (Some(_), _) => Ok(()),
             (None, 0) => writeln!(f, "  complete: no behaviour within these bounds breaks a property"),
             (None, unexpanded_states) => {
-                writeln!(f, "  NOT complete: what follows from {unexpanded_states} states was not searched")
+                writeln!(f, "  NOT complete: the successors of {unexpanded_states} states were not searched")
             }
         }
     }
@@ -126,7 +124,7 @@ impl fmt::Display for Report {
 /// The result of checking the assumptions of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Check {
-    /// How many merged pairs were compared, and how many messages were pruned.
+    /// The assumptions hold. The fields count the compared pairs of merged member states, and the pruned messages.
     Passed { merged_pairs: usize, pruned_messages: usize },
     /// A message of this kind was pruned too early. The search must be repeated without pruning this kind.
     DisablePruning(MessageKind),
@@ -214,8 +212,8 @@ impl Search {
         report
     }
 
-    /// Checks the assumptions of the search: merged members behave alike, and pruned messages never have an effect. The
-    /// error describes how two merged members differ.
+    /// Checks the assumptions of the search: member states that were merged as equivalent behave alike, and pruned
+    /// messages never have an effect. The error describes how two merged states differ.
     pub fn check(&self) -> Result<Check, String> {
         let compare = |merged_samples: &[(u32, ExploredMember)]| {
             merged_samples.iter().try_for_each(|(kept_id, member)| compare(&self.tables, *kept_id, member, &self.env))
@@ -250,9 +248,9 @@ impl Search {
                 missing.append(&mut part.missing);
                 positions.append(&mut part.deferred);
                 self.pruned.extend(part.pruned);
-                for Candidate { key, members, pool, messages, edge } in part.candidates {
-                    if self.seen.insert(key, ()).is_none() {
-                        let pool = self.tables.intern_pool(pool, &part.messages[messages]);
+                for Candidate { state_hash, members, pool_hash, messages, edge } in part.candidates {
+                    if self.seen.insert(state_hash, ()).is_none() {
+                        let pool = self.tables.intern_pool(pool_hash, &part.messages[messages]);
                         self.edges.push(edge);
                         next.push(ClusterState { members, pool });
                     }
@@ -284,15 +282,16 @@ impl Search {
         }
     }
 
-    /// Collects the successors of one state, unless some steps are not computed yet. `number` identifies the state in
-    /// the whole search, and `position` in its block.
+    /// Collects the successors of one state, or defers the state if some of its steps are not computed yet. `number`
+    /// identifies the state in the whole search, and `position` is the state's position in its block.
     fn add_successors(&self, state: &ClusterState, number: u32, position: u32, part: &mut WorkerResult) {
         let WorkerResult { candidates, messages, missing, pruned, deferred, found } = part;
         let (old_lens, mut finding) = ((candidates.len(), messages.len()), None);
         let is_complete = self.visit_steps(state, missing, pruned, &mut |next| {
-            let pool = pool_hash(next.messages);
-            let key = self.state_hash(&next.members, pool);
-            if self.summaries(&next.members).any(|summary| summary.is_out_of_bounds) || self.seen.contains_key(&key) {
+            let pool_hash = pool_hash(next.messages);
+            let state_hash = self.state_hash(&next.members, pool_hash);
+            let is_out_of_bounds = self.summaries(&next.members).any(|summary| summary.is_out_of_bounds);
+            if is_out_of_bounds || self.seen.contains_key(&state_hash) {
                 return;
             }
             let edge = Edge { from: number, step: next.step };
@@ -301,7 +300,8 @@ impl Search {
             }
             let first = messages.len();
             messages.extend_from_slice(next.messages);
-            candidates.push(Candidate { key, members: next.members, pool, messages: first..messages.len(), edge });
+            let range = first..messages.len();
+            candidates.push(Candidate { state_hash, members: next.members, pool_hash, messages: range, edge });
         });
         if is_complete {
             *found = found.take().or(finding);
@@ -326,7 +326,7 @@ impl Search {
         let member_count = usize::from(self.setup.cluster.nodes);
         let mut try_step = |events: &[(usize, EventCode)]| {
             let uncomputed = events.iter().map(|(member, code)| key(state.members[*member], *code));
-            let uncomputed = uncomputed.filter(|key| tables.step_of(*key).is_none());
+            let uncomputed = uncomputed.filter(|key| tables.step_by_key(*key).is_none());
             let missing_before = missing.len();
             missing.extend(uncomputed);
             if missing.len() > missing_before {
@@ -388,9 +388,9 @@ impl Search {
         missing.len() == missing_at_start
     }
 
-    /// The read that a client can send to `reader`, if any. If no member has executed more than `reader`, the read
-    /// cannot be stale. Such a read is explored only if another read may follow, because the later read might wrongly
-    /// share the earlier read's confirmation.
+    /// The read that a client can send to `reader`, if any. If no member has executed more of the log than `reader`
+    /// has, the read cannot be stale. Such a read is explored only if another read may follow, because the later read
+    /// might wrongly share the earlier read's confirmation of leadership.
     fn read_event(&self, members: &[u32; MEMBERS_MAX], reader: &MemberSummary) -> Option<EventCode> {
         let reads: u8 = self.summaries(members).map(|summary| summary.reads).sum();
         let later_reads_max = self.setup.reads.checked_sub(reads + 1)?;
@@ -429,8 +429,8 @@ impl Search {
         oracles::first_violation(&members, &self.env.quorums)
     }
 
-    fn state_hash(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {
-        members.iter().fold(pool, |hash, member| mix(hash ^ u64::from(*member)))
+    fn state_hash(&self, members: &[u32; MEMBERS_MAX], pool_hash: u64) -> u64 {
+        members.iter().fold(pool_hash, |hash, member| mix(hash ^ u64::from(*member)))
     }
 
     /// The steps from the initial state to the state that `edge` leads to.

@@ -2,7 +2,7 @@
 
 use super::{
     disk::Disk,
-    member::{Environment, ExploredMember, Record, Replacement, START, Sent},
+    member::{Environment, ExploredMember, MemberHistory, Replacement, START, Sent},
     program::Program,
 };
 use crate::scenario::{Cluster, fields::Record as _};
@@ -30,8 +30,8 @@ pub struct Bounds {
 /// A cluster with bounds. The search covers all behaviours of the cluster within these bounds.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Members and their settings. Client settings are ignored. If there is a spare machine, it has already joined, and
-    /// an operator asks n0 to replace the last initial member with the spare.
+    /// Members and their settings. Client settings are ignored. If there is a spare machine, it has already joined as a
+    /// learner, and an operator asks n0 to replace the last initial member with the spare.
     pub cluster: Cluster,
     /// The views for which members are allowed to campaign, in ascending order.
     pub views: Vec<View>,
@@ -67,9 +67,9 @@ impl fmt::Display for Setup {
 
 impl Setup {
     /// The set-ups that together cover every order in which `bounds.views` elections can happen. Symmetry reduction
-    /// ignores the names of members: the first member that campaigns is n0, the second is n1, and so on. This loses no
-    /// behaviour if the views have different rounds. But the names decide the order of two views of the same round, so
-    /// a search with two elections gets one more set-up for that case.
+    /// ignores the names of members: the first member that campaigns is n0, the second is n1, and so on. A view is a
+    /// round number and a member's name, so this reduction loses no behaviour if the views have different rounds. But
+    /// the names order two views of the same round, so a search with two elections gets one more set-up for that case.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup =
@@ -138,15 +138,15 @@ impl Setup {
             (lease.is_some(), "leases rely on clocks, and a search has none"),
             (*restored, "a search begins with an empty log"),
             (*upgrades, "all members of a search run the same program"),
-            (*spares > 1 || *spares == 1 && *nodes < 3, "a search allows one spare, beside two or more members"),
+            (*spares > 1 || *spares == 1 && *nodes < 3, "a search allows only one spare, with two or more members"),
         ];
         unsupported.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
     }
 }
 
-/// Every order of `election_count` elections before and after the membership change. Only orders in which n0 is a
-/// candidate before the change are kept. Member names matter here, because n0 proposes the change and the last initial
-/// member leaves.
+/// Every sequence of `election_count` elections, each of which is before or after the membership change. Only the
+/// sequences in which n0 is a candidate before the change are kept.
+/// Member names matter here, because n0 proposes the change and the last initial member leaves.
 fn orders_with_change(cluster: &Cluster, election_count: u8) -> Vec<Vec<View>> {
     let (old_members, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let new_members: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
@@ -208,7 +208,7 @@ impl Handshake {
         for action in format {
             disk.perform(action);
         }
-        let member = ExploredMember::open(config, program, (disk, Record::default()), START, &mut sent);
+        let member = ExploredMember::open(config, program, (disk, MemberHistory::default()), START, &mut sent);
         self.members.push(member.map_err(|(_, error)| error)?);
         self.hellos.push(None);
         self.in_flight.extend(sent.into_iter().map(|sent| (config.node, sent)));

@@ -1,9 +1,10 @@
 //! Interning tables of the search: member states, messages, sets of messages, and the results of steps.
 //!
-//! A cluster has many states, but each member has few, so most steps have already been taken on another path. Each step
-//! is therefore computed once, and a state of the cluster is stored as a few ids. Ids are assigned in a fixed order,
-//! which does not depend on threads. In the tables, a "member" is one state of a member, and a member id is the id of
-//! such a state, not a [`NodeId`].
+//! A *step* is one event applied to one state of a member. A cluster has many states, but each member has few, so the
+//! search meets the same step on many paths. Each step is therefore computed once, and a state of the cluster is stored
+//! as a few ids. Ids are assigned in a fixed order, which does not depend on the scheduling of threads.
+//!
+//! In the tables, a "member" is one state of a member, and a member id is the id of such a state, not a [`NodeId`].
 
 use super::{
     member::{Environment, Event, ExploredMember, Sent},
@@ -52,8 +53,9 @@ pub struct MemberSummary {
     pub restarts: u8,
     /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
-    /// The member became a candidate in a view outside the bounds, or has answered the last read without a violation.
-    /// The steps after the last read are left to a separate search that has no reads.
+    /// Whether the search stops at this state. It stops if the member became a candidate in a view outside the search's
+    /// bounds, or has answered the last allowed read without a violation. The steps after that read are left to a
+    /// separate search that has no reads.
     pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
     pub is_writing: bool,
@@ -63,6 +65,7 @@ pub struct MemberSummary {
     /// No crash will follow.
     pub crash_free: bool,
     pub promised: View,
+    /// The number of reads that the member has accepted from clients.
     pub reads: u8,
     pub applied: Index,
     /// The highest index that any incarnation has executed.
@@ -125,6 +128,7 @@ impl EventCode {
     const READ: u32 = u32::MAX - 0xfff;
     const RESTARTED: u32 = u32::MAX - 0xffff;
 
+    /// The code for the arrival of the message with this id. With `late`, it stands for [`Event::ReceiveLate`].
     pub fn receive(message: u32, late: bool) -> EventCode {
         EventCode(message * 2 + u32::from(late))
     }
@@ -186,10 +190,10 @@ pub struct ComputedOutcome {
 impl Tables {
     /// The outcomes of a step, or `None` if it has not been computed yet.
     pub fn step(&self, member: u32, code: EventCode) -> Option<&[StepOutcome]> {
-        self.step_of(key(member, code))
+        self.step_by_key(key(member, code))
     }
 
-    pub fn step_of(&self, key: Key) -> Option<&[StepOutcome]> {
+    pub fn step_by_key(&self, key: Key) -> Option<&[StepOutcome]> {
         let (first, count) = *self.steps.get(&key)?;
         Some(&self.outcomes[first as usize..(first + count) as usize])
     }
@@ -218,7 +222,7 @@ impl Tables {
         }
     }
 
-    /// Computes a step. Panics in the node become findings.
+    /// Computes a step. If the node panics, the panic is recorded as a violation in the resulting member state.
     pub fn compute(&self, key: Key, env: &Environment) -> Vec<ComputedOutcome> {
         self.results(&self.members[(key >> 32) as usize], EventCode(key as u32), env)
     }
@@ -243,13 +247,13 @@ impl Tables {
         setup: &Setup,
         on_merge: &mut dyn FnMut(u32, ExploredMember),
     ) {
-        let before = self.members[(key >> 32) as usize].record.clone();
+        let before = self.members[(key >> 32) as usize].history.clone();
         let first = self.outcomes.len() as u32;
         for ComputedOutcome { member, canonical_hash, sent } in results {
             let needs_check = member.finding.is_some()
-                || member.record.accepted.len() > before.accepted.len()
-                || member.record.committed.len() > before.committed.len()
-                || member.record.executed.len() > before.executed.len();
+                || member.history.accepted.len() > before.accepted.len()
+                || member.history.committed.len() > before.committed.len()
+                || member.history.executed.len() > before.executed.len();
             let mut sent: Vec<u32> =
                 sent.into_iter().map(|(hash, message)| self.intern_message(hash, message)).collect();
             sent.sort_unstable();
@@ -274,7 +278,7 @@ impl Tables {
         // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
         let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_in_epoch() == 1;
         let has_answered_all_reads = setup.reads > 0
-            && member.record.reads == setup.reads
+            && member.history.reads == setup.reads
             && !member.has_pending_read()
             && member.finding.is_none();
         self.summaries.push(MemberSummary {
@@ -291,9 +295,9 @@ impl Tables {
             is_leader: member.is_leader,
             crash_free: member.is_crash_free(),
             promised,
-            reads: member.record.reads,
+            reads: member.history.reads,
             applied: member.applied(),
-            last_executed: member.record.last_executed(),
+            last_executed: member.history.last_executed(),
         });
         self.members.push(member);
         self.member_ids.insert(canonical_hash, id);
@@ -340,8 +344,8 @@ impl Tables {
     }
 
     /// The event in which a member receives a message. A leader that still hears from its followers does not answer a
-    /// higher `Prepare`; it campaigns for a new view instead. So such a `Prepare` is delivered late, after the
-    /// leader has lost contact with its followers.
+    /// `Prepare` for a higher view; it campaigns for a new view instead. So such a `Prepare` is delivered late, after
+    /// the leader has lost contact with its followers.
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
         let is_higher = header.view.is_some_and(|view| view > summary.promised);

@@ -1,4 +1,5 @@
-//! Tests of the search: small searches from end to end, the oracles, and the text format of trails.
+//! Tests of the search: small searches from end to end, the oracles, and the text format of trails. A trail is a
+//! list of steps that leads to one state.
 
 use super::{
     Explored, Limits, Program, Setup, Trail, Verdict,
@@ -37,10 +38,11 @@ fn membership_change_search_reaches_new_voters() {
     let cluster = Cluster { nodes: 4, spares: 1, window: 1, ..Cluster::default() };
     let mut search = Search::new(&Setup { cluster, indexes: 2, ..setup(1, 0) }, 1).unwrap();
     assert_eq!(search.run(&|report| report.states > 50_000).counterexample, None);
-    let records = |id| search.tables.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
-    let accepts_index_2 = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
+    let histories = |id| search.tables.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.history);
+    let accepts_index_2 =
+        |id| histories(id).any(|history| history.accepted.iter().any(|(index, ..)| *index == Index(2)));
     assert_eq!([0, 1, 2, 3].map(accepts_index_2), [true, true, false, true]);
-    assert!(records(0).any(|record| record.executed.contains_key(&Index(2))));
+    assert!(histories(0).any(|history| history.executed.contains_key(&Index(2))));
 }
 
 #[test]
@@ -57,12 +59,12 @@ fn oracles_check_all_past_acceptances() {
     let view = |round| View { round, node: NodeId(0) };
     let mut violation_in = |accepted: &[(usize, u64, u64)], committed: &[u64]| -> Option<Finding> {
         for member in &mut members {
-            member.record = Default::default();
+            member.history = Default::default();
         }
         for (member, round, digest) in accepted {
-            members[*member].record.accepted.insert((Index(1), view(*round), Digest(*digest)));
+            members[*member].history.accepted.insert((Index(1), view(*round), Digest(*digest)));
         }
-        members[0].record.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
+        members[0].history.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
         first_violation(&members.iter().collect::<Vec<_>>(), &env.quorums)
     };
     assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);

@@ -1,8 +1,8 @@
-//! A list of steps that leads from a bootstrapped cluster to one state, as a value and as text:
+//! A *trail* is a list of steps that leads from a bootstrapped cluster to one explored state. Its text form is:
 //!
 //! ```text
 //! ios-exploration 1
-//! # Comments tell the story.
+//! # This is a comment.
 //! expect violation agreement
 //! cluster nodes=3
 //! crashes 1
@@ -15,7 +15,8 @@
 //! read n1
 //! ```
 //! `stand` makes a member campaign for a view. `deliver` identifies a message in the same way as `set drop` in a
-//! scenario. With `late`, the receiver's process is paused before the message arrives.
+//! scenario. If a `deliver` line ends with `late`, the receiver's process is paused before the message arrives, for so
+//! long that its timeouts pass.
 
 use crate::scenario::{Delivery, Endpoint, Override, Scenario, event::Subject, parse};
 use iosdb_core::{Index, NodeId, View};
@@ -43,7 +44,7 @@ pub enum Step {
     /// crash.
     Crash { node: NodeId, variant: usize },
     /// A message arrives: the `nth` one sent with this sender, receiver and subject. With `late`, the receiver's
-    /// process is paused first.
+    /// process is first paused for so long that its timeouts pass.
     Deliver { from: NodeId, to: NodeId, subject: Subject, nth: u32, late: bool },
 }
 
@@ -52,9 +53,9 @@ pub enum Step {
 pub struct Trail {
     /// Only the cluster settings and the expectation of this scenario are used.
     pub scenario: Scenario,
-    /// The number of crashes allowed. After the last one, disk operations complete immediately.
+    /// The number of crashes allowed. After the last crash, disk operations complete immediately.
     pub crashes: u8,
-    /// The number of reads allowed. If it is 0, answers to heartbeats are not sent.
+    /// The number of reads allowed. If it is 0, answers to heartbeats are left out of the search.
     pub reads: u8,
     pub steps: Vec<Step>,
 }
@@ -147,7 +148,7 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
     };
     match name {
         "stand" => match parse::view(rest)? {
-            view if view.round_in_epoch() == 0 => Err("rounds are numbers from 1".into()),
+            view if view.round_in_epoch() == 0 => Err("rounds are counted from 1".into()),
             view => Ok(Step::Campaign(view)),
         },
         "write" => node(rest).map(Step::Write),
@@ -176,6 +177,6 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
                 _ => Err("expected a message between members, such as n0>n1 Prepare".into()),
             }
         }
-        _ => Err(format!("\"{name}\" is not a step; there are stand, write, read, sync, crash and deliver")),
+        _ => Err(format!("\"{name}\" is not a step; the steps are stand, write, read, sync, crash and deliver")),
     }
 }

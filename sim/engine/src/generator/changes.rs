@@ -14,6 +14,7 @@ use iosdb_core::{
     Configuration, ConfigurationDraft, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Span, Time, View,
 };
 
+/// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     let has_late_epoch_end = !calm && draw.one_in(4) && late_epoch_end(draw, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
@@ -41,7 +42,8 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     size_timeouts_for_all_epochs(scenario);
 }
 
-/// In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any epoch.
+/// Sizes the timeouts for the smallest window of any epoch. When only few log indexes may be in progress, clients must
+/// wait for each other.
 pub(super) fn size_timeouts_for_all_epochs(scenario: &mut Scenario) {
     let initial_window = scenario.cluster.window;
     let configurations = scenario.configurations().expect("every planned change is valid");
@@ -62,7 +64,8 @@ fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.push(Line { condition, action });
 }
 
-/// Adds and removes members, possibly replacing all of them. The operator retries, and the requests can overlap.
+/// Adds and removes members, possibly replacing all of them. The operator retries each membership change, and several
+/// of these changes can overlap.
 fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
     scenario.cluster.spares = draw.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
@@ -93,7 +96,8 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk has a vote.
+/// A member loses its disk, and gets a new one. The operator retries until the new disk has a vote. The stable members,
+/// which must make progress in the liveness phase, are exempt.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     // A member whose disk is copied is exempt, because the copy cannot be restored onto a new disk.
@@ -149,10 +153,10 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Makes a member learn late that its epoch has ended. In the first epoch each single member is a phase 1 quorum, so a
-/// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
-/// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
-/// learns the end of the epoch from a snapshot.
+/// Makes a member learn late that its epoch has ended. In the first epoch each member alone is a phase 1 quorum, so any
+/// member can confirm a read without asking others. One member stores the last entry of the epoch, and learns late that
+/// the entry is committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs,
+/// and the member learns the end of the epoch from a snapshot.
 ///
 /// Returns whether the situation was planned; the cluster's settings may rule it out. If it was planned, the caller
 /// should not add a retried change, because that change could start epoch 1 too early.
@@ -183,7 +187,7 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
         plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
         let next_view = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
-        let late_kinds = [
+        let delayed_messages = [
             (MessageKind::Heartbeat, None),
             (MessageKind::HighWater, None),
             (MessageKind::Prepare, next_view),
@@ -192,7 +196,7 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
         let (from, to) = (Some(Endpoint::Node(leader)), Some(Endpoint::Node(lagging_member)));
         let delay_override =
             |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, effect };
-        overrides.extend(late_kinds.map(delay_override));
+        overrides.extend(delayed_messages.map(delay_override));
         if by_snapshot {
             let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
             let effect = Delivery::Delay(Span(timeout * 2));
@@ -258,12 +262,12 @@ fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let configuration = Configuration::new(draft).expect("the quorum system is valid for these members");
     let stable: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();
-    let loses_data = |line: &Line| match &line.action {
+    let member_that_loses_data = |line: &Line| match &line.action {
         Action::Lie(lie) => explicit_node(lie.node),
         Action::CopyDisk(copy) => explicit_node(copy.node),
         _ => None,
     };
-    let lossy_disks: NodeSet = scenario.plan.iter().filter_map(loses_data).collect();
+    let lossy_disks: NodeSet = scenario.plan.iter().filter_map(member_that_loses_data).collect();
     quorums.has_phase1_quorum(stable)
         && quorums.has_phase2_quorum(stable)
         && has_honest_intersection(&configuration, lossy_disks)

@@ -1,4 +1,4 @@
-//! Generates the cluster of a seed: its configuration, the workload, and the properties of links, disks and clocks.
+//! Generates a cluster from a seed: the configuration, the workload, and the properties of links, disks and clocks.
 
 use super::draw::Draw;
 use crate::{
@@ -7,6 +7,8 @@ use crate::{
 };
 use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min};
 
+/// Draws the cluster's size and settings. `substream` is a second, independent random sequence of the same seed, so
+/// drawing from it does not change the values that `draw` yields.
 pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::default() };
     if substream.one_in(100) {
@@ -129,14 +131,15 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
     let ops = draw.log_uniform(16, 300);
     let in_flight = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
-    let think = if draw.one_in(4) { Span::millis(1).0 } else { (pace * 3 / 2).max(1) };
+    let think_max = if draw.one_in(4) { Span::millis(1).0 } else { (pace * 3 / 2).max(1) };
     Workload {
         ops: ops as u32,
         keys: draw.log_uniform(1, 16) as u32,
         reads: Percent(*draw.pick(&[0, 10, 30, 50, 90])),
         participant: Percent(match cluster.options.participant_read {
             true => *draw.pick(&[10, 50, 100]),
-            // Sometimes clients ask for a kind of read that the cluster does not serve. Such reads must be refused.
+            // Sometimes clients ask for participant reads although the cluster has them turned off. Such reads must be
+            // refused.
             false if draw.one_in(8) => 10,
             false => 0,
         }),
@@ -145,7 +148,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         cas: Percent(*draw.pick(&[0, 10, 40])),
         multi: Percent(*draw.pick(&[0, 5, 30])),
         value: draw.log_uniform(1, 200) as u32,
-        think: (Span::ZERO, Span(round_to_two_digits(think))),
+        think: (Span::ZERO, Span(round_to_two_digits(think_max))),
         in_flight: in_flight as u8,
         ..Workload::default()
     }
@@ -157,8 +160,8 @@ pub(super) fn links(draw: &mut Draw, timeout: Span, has_faults: bool) -> Links {
     let delay_min = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Span(delay_min), Span(delay_min * draw.range(1, 4))), ..Links::default() };
     if has_faults {
-        for rate in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
-            *rate = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
+        for probability in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
+            *probability = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
         }
         let late = draw.log_uniform_nanos(timeout.0, timeout.0 * 8);
         links.late_by = (Span(late / 2), Span(late));
@@ -178,8 +181,8 @@ pub(super) fn disk(draw: &mut Draw, timeout: Span, has_faults: bool) -> Disk {
     disk
 }
 
-/// Draws clock rate errors of at most 500 ppm. The log time oracle needs a known bound, and this one is well above
-/// the 100 ppm of real quartz clocks.
+/// Draws how much each clock runs fast or slow: at most 500 ppm. The oracle that checks log time needs a known bound on
+/// this drift. Real quartz clocks stay well below the bound, at 100 ppm.
 pub(super) fn clocks(draw: &mut Draw, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {

@@ -1,6 +1,6 @@
-//! Procedures that overlap. A procedure is a transfer of leadership, a change of the settings or the members, or a
-//! repair. Two or three of them start within a few round trips of each other. Then a partition or a crash usually
-//! interrupts the procedures.
+//! Generates procedures that overlap in time. A procedure is a transfer of leadership, a change of the settings or the
+//! members, or a repair. Two or three procedures start within a few round trips of each other. Then a partition or a
+//! crash usually interrupts them.
 //!
 //! Each procedure takes only a few round trips, so independently scheduled procedures would rarely overlap.
 

@@ -2,9 +2,9 @@
 //!
 //! Many rules of phase 1 only matter if members hold acceptances of three views at the same index, and a message of an
 //! old view arrives after that. Faults at random points hardly ever produce this, because each leader has to fail at
-//! the same index. So the beginning of the scenario is run several times. Each run shows where the next leader
-//! proposes. Then a plan line is added that isolates this leader at that proposal and delays its `Accept`s. Up to that
-//! proposal, the next run is identical to the previous one.
+//! the same index. So the generator makes several dry runs of the beginning of the scenario. Each run shows when the
+//! next leader proposes at the index. The generator then adds faults that isolate this leader right after its proposal
+//! and delay its `Accept` messages. Up to that proposal, the next dry run is identical to the previous one.
 
 use super::draw::Draw;
 use crate::{

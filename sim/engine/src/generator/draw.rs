@@ -7,13 +7,15 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-/// Independent random sequences of a seed, one for each of these decisions.
+/// Independent random sequences of a seed. Each variant names the decisions that are drawn from its sequence.
+///
+/// The *stable* members are those whose faults end, so that they must make progress at the end of the run.
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum Substream {
     /// Whether a non-stable member loses its disk, and whether a rare fault is added.
     NonStableMember = 1,
-    /// Whether a coverage-guided search produces the plan, and how.
+    /// Whether a coverage-guided search produces the fault plan, and how.
     Guidance,
     /// Whether a disk lies about syncs, and when the power loss follows.
     LyingDisk,
@@ -25,19 +27,19 @@ pub(crate) enum Substream {
     Limits,
     /// The number of watches.
     Watches,
-    /// Whether disk damage hits one member after another.
+    /// Whether disk damage hits one member after another, so that repairs follow each other.
     Repairs,
     /// Whether leadership is transferred under faults.
     Handovers,
-    /// Whether several leaders are interrupted at one index.
+    /// Whether several successive leaders are interrupted while they propose at the same index.
     ContestedIndex,
     /// Whether faults are kept away from the stable members.
     SparedStableMembers,
     /// Whether the configuration changes, and how.
     Changes,
-    /// The clients with random requests, and their alarms and quota.
+    /// The clients that send random requests to the store, and the store's alarms and quota.
     RandomRequests,
-    /// Which limits of the code are lowered, and how far.
+    /// Which of the limits built into the code are lowered, and how far.
     LoweredLimits,
     /// Whether the log is bounded by its size in bytes, and how tightly.
     ByteLimits = 16,
@@ -49,7 +51,7 @@ pub(crate) enum Substream {
     Upgrades,
     /// Whether resources are limited, and how.
     Overload,
-    /// The kind of claim for which lockers compete (such as a lock or an election), and the number of observers.
+    /// Whether clients compete for a lock, an election or a semaphore, and how many clients observe the election.
     Claims,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,

@@ -1,10 +1,10 @@
-//! Draws the clients that speak etcd's protocol.
+//! Randomly chooses the workload of the clients that speak etcd's protocol.
 
 use super::Draw;
 use crate::scenario::{Cluster, EtcdWorkload, Scenario};
 
-/// Half of all swarm scenarios get etcd clients. Each kind of call that the scenario permits is enabled with
-/// probability 2/3.
+/// Adds etcd clients to half of all scenarios of the default profile, `Swarm`. Each kind of call that the scenario
+/// permits is enabled with probability 2/3.
 pub(super) fn add_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if draw.coin() {
         return;

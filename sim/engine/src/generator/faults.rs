@@ -1,5 +1,5 @@
-//! Generates the faults of a seed: the lines of its plan, leases and attacks on them, and the stable members for the
-//! liveness phase.
+//! Generates the faults of a seed: the lines of its plan, and attacks on leader leases. Also chooses the leader lease,
+//! and the *stable* members, whose faults end for the liveness phase.
 
 use super::{FaultKinds, draw::Draw, links::order, single_faults::single_faults};
 use crate::{
@@ -99,6 +99,7 @@ pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     let within = Span::secs(30);
     let mut stable = cluster.members();
     if draw.coin() {
+        // An empty `nodes` list means that all members are stable.
         return Liveness::Core { nodes: Vec::new(), within };
     }
     let configuration = cluster.configuration().expect("the generator draws valid clusters");
@@ -128,7 +129,8 @@ impl RandomFaults<'_> {
         self.lines.push((at, fault.into()));
     }
 
-    /// If `is_enabled` is set, adds between one and `count_max` faults. `fault` creates each from a random duration.
+    /// If `is_enabled` is set, adds between one and `count_max` faults. Each is created by a call of `fault`, which is
+    /// given a random duration.
     pub fn add_several(
         &mut self,
         is_enabled: bool,
@@ -286,7 +288,7 @@ pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
-/// member's disk may lie only if each pair of a phase 1 quorum and a phase 2 quorum also shares another member.
+/// member's disk may lie only if every phase 1 quorum intersects every phase 2 quorum in some other member.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -306,10 +308,11 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Copies a member's disk and restores the copy later. The restore happens either:
-/// - in the same incarnation. This is done only if other members hold everything that this member knows; or
-/// - at least two incarnations later. The others have then seen the newer incarnations, and reject the member. So this
-///   is done only to a non-stable member.
+/// Copies a member's disk and restores the copy later. There are two cases:
+/// - The copy is restored in the same incarnation, so the other members cannot detect the restore. This is done only if
+///   every phase 1 quorum intersects every phase 2 quorum in some other member.
+/// - The copy is restored at least two incarnations later. The other members have then seen the newer incarnations, and
+///   reject the member. So this is done only to a non-stable member.
 pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (stable, configuration) =
         (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));
@@ -354,9 +357,9 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Leaders keep failing, and every message of one kind arrives twice. The copy is delayed by about the length of a
-/// failover. If a member did not check which request a reply belongs to, it would mistake such a copy for the reply to
-/// another request.
+/// Makes leaders fail repeatedly, and delivers every message of one kind twice. The second copy is delayed by about the
+/// length of a failover. If a member did not check which request a reply belongs to, it would mistake such a copy for
+/// the reply to another request.
 pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
     let kind = *draw.pick(&[
@@ -387,7 +390,8 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Sometimes corrupts a whole log file shortly before its node restarts. An unreadable file may come back.
+/// Sometimes corrupts a whole log file shortly before its node restarts. If the damage makes the file unreadable, the
+/// file may become readable again later.
 pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     if !draw.one_in(8) {
         return;

@@ -1,10 +1,12 @@
-//! Guided generation of plans, as in coverage-guided fuzzing, with abstract cluster states as coverage.
+//! Guided generation of plans, as in coverage-guided fuzzing. A plan is a scenario's list of faults, and the coverage
+//! is the set of abstract cluster states reached.
 //!
-//! Like AFL, or Mallory for distributed systems (Meng et al. 2023): run a plan, keep it if it reached a new state,
-//! change one of the kept plans, and run again. Most changes add one more fault at a point where the run reached a new
-//! state. This finds bugs that need several faults in sequence, such as a third leader that finds uncommitted entries
-//! of the second leader. Guidance pays off after a few dozen runs. Each guided seed runs its own small fuzzing
-//! campaign, so its result depends only on the seed, no matter how a sweep is split.
+//! The method is that of AFL, and of Mallory for distributed systems (Meng et al. 2023): run a plan, keep it if it
+//! reached a new state, change one of the kept plans, and run again. Most changes add one more fault at a point where
+//! the run reached a new state. This finds bugs that need several faults in sequence, such as a bug that shows only
+//! when a third leader finds uncommitted entries of the second leader. Guidance pays off after a few dozen runs. Each
+//! seed that uses guidance runs its own small fuzzing campaign. So the result depends only on that seed, and not on
+//! which other seeds the same process has run.
 
 use super::{
     draw::Draw,
@@ -18,7 +20,8 @@ use std::collections::BTreeSet;
 
 /// Maximum number of runs in a campaign.
 const RUNS_MAX: usize = 96;
-/// A campaign starts no further run after this many events in total. Runs of large or busy clusters have many events.
+/// A campaign ends once its runs have had more than this many events in total. This limits the time spent on large or
+/// busy clusters, whose runs have many events.
 const EVENTS_MAX: u64 = 400_000;
 /// Percentage of runs that start with new random faults instead of a kept plan.
 const FRESH_PLAN_PERCENT: u64 = 10;

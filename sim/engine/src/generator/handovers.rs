@@ -9,8 +9,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous with
-/// leases, so clusters with leases get that case most often.
+/// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous if
+/// leaders serve reads under a lease, so clusters with leader leases get that case most often.
 pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
@@ -33,8 +33,8 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action: action.into() });
 }
 
-/// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member during
-/// its repair, which takes long because its peers' replies are delayed.
+/// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member while
+/// the member is being repaired. The repair takes long, because the replies of the other members are delayed.
 fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -90,8 +90,8 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Leaders are asked to hand over. Within milliseconds after a handover, the old leader is paused or cut off from the
-/// other members. If there are several clients, one stays on the old leader's side of the partition and can read from
-/// it.
+/// other members. If there are several clients, one client stays on the old leader's side of the partition, and can
+/// still read from the old leader.
 fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);

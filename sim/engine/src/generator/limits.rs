@@ -1,4 +1,4 @@
-//! Half of all seeds set a few settings to a boundary value ([`crate::coverage::limits`]).
+//! Gives a few settings a boundary value, in half of all generated scenarios ([`crate::coverage::limits`]).
 
 use super::draw::Draw;
 use crate::{
@@ -7,7 +7,8 @@ use crate::{
 };
 use iosdb_core::journal::segment_bytes_min;
 
-/// Estimated bytes per millisecond that locks and bank transfers add to the history. Most runs add less.
+/// Estimated bytes per millisecond that locks and bank transfers add to the store's history of changes. Most runs add
+/// less.
 const HISTORY_BYTES_PER_MS: u64 = 16;
 /// The usual length, in election timeouts, of the calm stretch: the time without faults that ends the liveness phase.
 /// Locks add to the history during that time too.
@@ -53,8 +54,9 @@ const ETCD_CALL_BYTES: u64 = 100;
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
 /// before the log is full, or the leader refuses all requests until the snapshot is done.
 ///
-/// A snapshot holds the keys and the history of changes. Lockers, bank clients, random clients and etcd clients add to
-/// that history too. So this function must run after the history limit and the length of the run are final.
+/// A snapshot holds the keys and the history of changes. That history grows with the workload's operations, and with
+/// the writes of lock, bank, random and etcd clients. Its size depends on the history limit and on the length of the
+/// run, so this function must run after both are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value_bytes = u64::from(workload.value);
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);

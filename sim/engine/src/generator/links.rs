@@ -1,4 +1,5 @@
-//! Generates the faults of links: partitions of all shapes, clogs, message priorities.
+//! Generates the faults of links: partitions of all shapes, clogs and message priorities. A *clogged* link holds back
+//! its messages, and delivers them all at once when the clog ends.
 
 use super::draw::Draw;
 use crate::scenario::{
@@ -7,8 +8,9 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Draws a partition. With probability 1/8 it lasts until the liveness phase, and only the stable members are
-/// reconnected then. Any other partition is temporary, and with probability 1/4 it occurs several times.
+/// Draws a partition. With probability 1/8 it has no end of its own: it lasts until the liveness phase, the final phase
+/// of a run, which heals only the links among the scenario's stable members. Any other partition is temporary, and with
+/// probability 1/4 it occurs several times.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let fault_duration = fault_duration(draw, duration);
     let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
@@ -49,7 +51,7 @@ fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
 }
 
 /// All links except those of a ring, for the caller to cut. With probability 1/3 the ring is open (a chain).
-/// Independently, with probability 1/3, it works in one direction only.
+/// Independently, with probability 1/3, the ring works in one direction only.
 fn links_outside_ring(draw: &mut Draw, endpoints: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (is_chain, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = endpoints.len() - 1;
@@ -98,7 +100,8 @@ pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action
     Clog { links, fault_duration }.into()
 }
 
-/// Draws the message order of the scenario, and returns the actions that change the priorities, with their times.
+/// Draws the scenario's message order: either one slow link, or random message priorities. Returns the actions that
+/// change those priorities during the run, each with its time.
 pub(crate) fn order(draw: &mut Draw, scenario: &mut Scenario) -> Vec<(Time, Action)> {
     let nodes = u64::from(scenario.cluster.nodes);
     let timeout = scenario.cluster.options.election_timeout.0;

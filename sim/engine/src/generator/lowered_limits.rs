@@ -1,6 +1,6 @@
-//! Lowers some [limits](crate::coverage::lowered), so that a short run reaches them. Of the seeds without overload,
-//! a third get low limits. Some of these runs also disable retries or snapshots, because both can hide a bug that
-//! occurs at a limit.
+//! Lowers some [limits](crate::coverage::lowered), so that a short run reaches them. A third of the scenarios that
+//! do not simulate overload get low limits. Some of these scenarios also disable retries or snapshots, because both can
+//! hide a bug that occurs at a limit.
 
 use super::{combinations::add, draw::Draw, rare};
 use crate::{
@@ -14,17 +14,18 @@ use crate::{
 use iosdb_core::{Configuration, Limits, Options, Span};
 use iosdb_store::WorkLimits;
 
-/// The maximum link delay at which one round trip per entry or event still fits into the liveness phase.
+/// The maximum link delay at which one round trip per entry or event still fits into the liveness phase. That is the
+/// phase after the faults have ended, in which the cluster must make progress.
 const FAST_DELAY_MAX: Span = Span::millis(3);
 /// The widest window that can be retransmitted one proposal at a time within the liveness phase.
 const NARROW_WINDOW_MAX: u64 = 8;
 /// The most concurrent operations that can be served one at a time without starving a client.
 const FEW_OPERATIONS_MAX: u32 = 32;
-/// An upper bound on the gateway inbox bytes that an etcd client needs to resume all its watches.
+/// An upper bound on the bytes that an etcd client puts into the gateway's inbox when it resumes all its watches.
 const RESUME_BYTES_MAX: u64 = 460;
 
-/// Lowers limits, each with probability one half, unless the low value would stall this scenario or fail its checks.
-/// The rest of the scenario must be final.
+/// Lowers each limit with probability one half, unless the low value would stall this scenario or fail its checks.
+/// Call this function only after the rest of the scenario has been generated.
 pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let configurations = scenario.configurations().expect("every planned change is valid");
     if configurations.len() == 1 && scenario.cluster.spares == 0 && draw.coin() {
@@ -58,7 +59,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::Sessions => configurations.iter().all(|configuration| configuration.window() >= NARROW_WINDOW_MAX),
             Cost::Segments => scenario.client_network.queue == Scenario::default().client_network.queue,
         };
-        let base = match limit.key {
+        let offset = match limit.key {
             "log_gap_entries" => window,
             "sessions" => u64::from(cluster.clients) - 1,
             "gateway_calls_max" => 2 * u64::from(workload.etcd.clients.max(1)) - 1,
@@ -66,7 +67,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             _ => 0,
         };
         if is_affordable && draw.coin() {
-            let value = base + draw.log_uniform(*limit.values.start(), *limit.values.end());
+            let value = offset + draw.log_uniform(*limit.values.start(), *limit.values.end());
             scenario.cluster.set(limit.key, &value.to_string()).expect("a known key").expect("a valid value");
         }
     }
@@ -77,8 +78,9 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
 /// Some limits are reached only if another limit is low too.
 fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, gateway_limits, .. }: &mut Cluster) {
     if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
-        // Lower two more limits. With a high `promise_bytes`, promises would omit hardly any batch. With a high
-        // `fetch_bytes`, a candidate would fetch all omitted batches before it needs them.
+        // `omitted_bytes` is reached only if two other limits are low too. With a high `promise_bytes`, promises would
+        // omit hardly any batch. With a high `fetch_bytes`, a candidate would fetch all omitted batches before it needs
+        // them.
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
@@ -88,7 +90,7 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         (limits.fetch_entries, limits.fetch_bytes) = (Limits::DEFAULT.fetch_entries, Limits::DEFAULT.fetch_bytes);
     }
     if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {
-        // A revision is fragmented only if its events exceed both limits.
+        // A revision is fragmented only if its events exceed both `reply_bytes` and `watch_response_bytes`.
         limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
     }
     if store_limits.key_passes == 0 {
@@ -96,14 +98,14 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
     }
     let default = iosdb_gateway::Limits::default();
     if gateway_limits.session_requests_max < default.session_requests_max {
-        // The timeouts of a scenario allow for the keep-alives of only a few sessions.
+        // Each session needs keep-alives, and a scenario's timeouts leave time to keep only a few sessions alive.
         gateway_limits.sessions_max = gateway_limits.sessions_max.min(3);
     } else if gateway_limits.sessions_max < default.sessions_max {
         (gateway_limits.sessions_max, gateway_limits.session_requests_max) = (1, 2 * gateway_limits.sessions_max);
     }
 }
 
-/// Some limits are reached only after a particular fault, however low they are.
+/// Some limits, however low, are reached only after a particular fault.
 fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let (limits, default, run) = (scenario.cluster.options.limits, Limits::DEFAULT, scenario.run.0);
     if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !draw.one_in(4) {
@@ -120,7 +122,7 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
         concurrent_backups(draw, scenario);
     }
     if limits.slow_client_bytes < default.slow_client_bytes {
-        // The client stops reading responses while its reads are on their way.
+        // The client stops reading responses while its read requests are in flight.
         let at = draw.uniform_nanos(run / 4, run * 3 / 4);
         let operation = Operation::by_leader(vec![Verb::Get(b"k0".to_vec())]);
         (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone() }));
@@ -128,8 +130,9 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A minority is cut off, and falls behind. Then the minority either hears of new entries before it can ask for the old
-/// ones, or returns while the leader is paused, so that one of its members may become a candidate.
+/// A minority is cut off, and falls behind. Then one of two things happens:
+/// - The partition heals in one direction first, so the minority hears of new entries before it can ask for old ones.
+/// - The partition heals while the leader is paused, so a member of the minority may become a candidate.
 fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let members = scenario.cluster.initial_members();
@@ -149,9 +152,9 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Two backups read the leader's snapshot at the same time. Each of the three inspections starts a backup. The first
-/// backup serves only to make the leader take the snapshot. The leader is isolated meanwhile, so that no new entry
-/// makes the snapshot too old.
+/// Two backups read the leader's snapshot at the same time. Each of the three [`Inspect`] faults starts a backup. The
+/// first backup only makes the leader take the snapshot, and the other two overlap. The leader is isolated meanwhile,
+/// so that no new entry makes the snapshot too old.
 fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let at = draw.uniform_nanos(run / 2, run * 3 / 4);
@@ -184,8 +187,8 @@ fn remove_snapshots(options: &mut Options) {
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Changes the workload so that only random requests or random etcd calls reach the limits of the store. Only those
-/// tolerate shortened replies and refusals. Every other operation writes one short value.
+/// Changes the workload so that only random requests or random etcd calls reach the limits of the store. Only these two
+/// kinds of load tolerate shortened replies and refusals. Every other operation writes one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 {

@@ -1,8 +1,8 @@
 //! `generate(seed) -> Scenario`: random scenarios, by swarm testing (Groce et al. 2012).
 //!
 //! Each seed switches every kind of fault off with probability one half, so that some runs see many faults of a single
-//! kind and others see many kinds together. Rates are log-uniform. Sizes and options favour tiny limits, which tend to
-//! expose bookkeeping bugs (window 1, batches of 1, segments of a few KiB).
+//! kind and others see many kinds together. Fault rates are drawn log-uniformly. Sizes and options favour tiny
+//! limits (a window of 1, batches of 1, segments of a few KiB), because those tend to expose bookkeeping bugs.
 //!
 //! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` reproduces a scenario only within one
 //! git commit, whereas a scenario *file* keeps its meaning permanently.
@@ -97,8 +97,9 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut substream, &mut scenario);
             }
-            // A run with a `load` fault gets no calm stretch: after the load, the time bounds of the progress oracles
-            // depend on the backlog, not on election timeouts.
+            // A calm stretch ends a run with timed failovers and a long period without faults. A run with a `load`
+            // fault gets no calm stretch, because the time to make progress after the load depends on the backlog, not
+            // on election timeouts.
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
             // A run with users gets none either, because a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
@@ -169,6 +170,7 @@ pub(crate) struct FaultKinds {
     pub links: bool,
     pub client_links: bool,
     pub partitions: bool,
+    /// Several leaders in a row fail in the middle of a broadcast.
     pub interrupted_leaders: bool,
     /// Crashes without a power loss.
     pub processes: bool,
@@ -180,11 +182,15 @@ pub(crate) struct FaultKinds {
     pub disks: bool,
     pub disk_errors: bool,
     pub full_disks: bool,
+    /// Bit rot: data on a disk is corrupted.
     pub rot: bool,
+    /// Clocks run slightly fast or slow.
     pub clocks: bool,
     /// A member's disk or links are slow for a while.
     pub slow: bool,
+    /// Clients pause, disconnect, close or crash.
     pub clients: bool,
+    /// Links hold back their messages for a while, and then deliver them all at once.
     pub clogs: bool,
     /// This kind and the next two are never combined with a leader lease. A lease assumes that clocks do not jump, and
     /// the attacks on a lease need messages that arrive on time.
@@ -240,7 +246,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         data_loss_faults(seed, &mut scenario);
     }
     short_queues(draw, &kinds, &mut scenario);
-    // These draws change the cluster settings, so they come before any dry run.
+    // These draws change the cluster settings, so they come before the dry run that `faults_at_points` makes.
     scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
     let upgrade_draw = &mut Draw::substream(seed, Substream::Upgrades);
     (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
@@ -300,6 +306,7 @@ fn watches_and_locks(draw: &mut Draw, workload: &mut Workload) {
     workload.lockers = if draw.one_in(3) { 0 } else { draw.range(1, 4) as u8 };
 }
 
+/// Draws the kind of claim (a lock, an election, and so on) for which the clients called *lockers* compete.
 fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
     workload.claim = match draw.range(0, 13) {
         0..4 => ClaimKind::Lock,
@@ -352,7 +359,8 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     if rare_draw.one_in(8) {
         add_rare_fault(rare_draw, scenario);
     }
-    // This removes the faults that would reach the stable members, so it comes last.
+    // `spared_core` removes the faults that would reach the stable members (those that must keep working), so it comes
+    // last.
     let mut draw = Draw::substream(seed, Substream::SparedStableMembers);
     if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
@@ -360,9 +368,9 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
 }
 
 /// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
-/// so just over a third of all seeds commit one to three changes. Changes are drawn last, because they must be
-/// compatible with the rest of the scenario. Of the remaining seeds with faults, about a third get changes, transfers
-/// and repairs that overlap in time.
+/// so just over a third of all seeds commit one to three changes. In the other half, about a third of the seeds with
+/// faults get a combination of changes, transfers and repairs that overlap in time. Changes are drawn last, because
+/// they must be compatible with the rest of the scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
     // The share is slightly above half, to make up for the seeds built by `overloaded`, most of which have no change.
@@ -394,9 +402,10 @@ fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario
 }
 
 /// Extends client timeouts. A client that retries before an answer can reach it makes no progress, even in a healthy
-/// cluster. So an attempt must last at least twice the worst-case time for the request, a replication round with a few
-/// syncs, and the answer. In a narrow window the clients wait for each other. So the operation deadline and the session
-/// TTL must be long enough for every client to be served, including one keep-alive per operation.
+/// cluster. So the retry timeout must be at least twice the worst-case duration of an attempt, which consists of the
+/// request, a replication round with a few syncs, and the answer. If the replication window is small, the clients wait
+/// for each other. So the operation deadline and the session TTL must be long enough for every client to be served,
+/// including one keep-alive per operation.
 fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
     let Scenario { network, client_network, disk, cluster, order, workload, .. } = scenario;
     let options = &cluster.options;
@@ -463,6 +472,7 @@ pub(super) mod tests {
 
     #[test]
     fn faults_at_dry_run_points_fire() {
+        // A point is a protocol event that occurred in a dry run of the scenario without a fault plan.
         let has_few_points = |scenario: &Scenario| {
             let at_point = |line: &Line| match &line.condition {
                 Condition::Event(trigger) => {
@@ -507,7 +517,7 @@ pub(super) mod tests {
         }
         use Counter::{CorruptEntriesFound, OpensRefused, RotRefused};
         assert!(sum.get(OpensRefused) > 0 && sum.get(CorruptEntriesFound) > 0, "members notice damage");
-        assert_eq!(sum.get(RotRefused), 0, "no damage is forbidden");
+        assert_eq!(sum.get(RotRefused), 0, "this profile allows unlimited damage");
     }
 
     /// Settings and actions that must appear in the scenarios of a range of seeds.

@@ -1,4 +1,4 @@
-//! Finite resources, and load that exceeds them.
+//! Generates scenarios with finite resources, and with load that exceeds them.
 //!
 //! Sizes are scaled down, so that these seeds cost about as much as others: the bottleneck moves 48 to 128 KiB in an
 //! election timeout, and one value is up to half of that amount.
@@ -41,7 +41,8 @@ impl Scale {
         round_to_two_digits(self.capacity_bytes * 1_000_000_000 / self.timeout.0)
     }
 
-    /// A load that keeps the bottleneck busy for `timeouts` election timeouts. Its writes start over the span `over`.
+    /// A load that keeps the bottleneck busy for `timeouts` election timeouts. The starts of its writes are spread
+    /// across the duration `over`.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity_bytes * timeouts / self.value_bytes) as u32;
         Load { writes: Writes { writes, value: self.value_bytes as u32, over } }.into()
@@ -52,8 +53,8 @@ fn line_at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
-/// A scenario whose load exceeds the cluster's resources. Three of four seeds are checked by the overload oracles. The
-/// other seeds add the usual faults instead.
+/// A scenario whose load exceeds the cluster's resources. Three in four such scenarios have at most one fault, and are
+/// checked by the overload oracles. The others get the usual random faults instead.
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
@@ -75,8 +76,8 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     }
     resources(draw, scale, &mut scenario);
     if scenario.cluster.options.participant == Participant::Forward {
-        // If values exceed a third of the capacity, a leader has only one value in flight. The leader's link then idles
-        // while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
+        // If a value is larger than a third of `capacity_bytes`, a leader has only one value in flight. The leader's
+        // link then idles while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
         scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
     }
     let begin = timeout.times(draw.range(5, 6));

@@ -1,10 +1,10 @@
 //! Faults at protocol events that a dry run has shown to occur.
 //!
-//! Most bugs need only a few faults, each at the right point. This is the idea of PCT (Burckhardt et al. 2010), where
-//! each fault hits the right one of n points with probability 1/n. Faults at random times mostly hit the long waits
-//! between the steps of the protocol, not the steps themselves. Therefore the scenario runs once without a plan. Each
-//! protocol event in that dry run is a point, and a few points are drawn. All points are equally likely. The final run
-//! is identical to the dry run up to the earliest drawn point.
+//! Most bugs need only a few faults, each at the right point. But faults at random times mostly hit the long waits
+//! between the steps of the protocol, not the steps themselves. Therefore the scenario first runs without a plan. Each
+//! protocol event in that dry run is a *point*. A few points are drawn uniformly, and a fault is planned at each. So
+//! with n points, a fault hits the right one with probability 1/n, as in probabilistic concurrency testing (PCT,
+//! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest drawn point.
 
 use super::draw::Draw;
 use crate::{

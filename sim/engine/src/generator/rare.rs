@@ -1,9 +1,12 @@
-//! Targets states that faults at random times hardly ever reach: a member with an incomplete log that must still
-//! answer, a reply that reaches a later incarnation of its receiver, a member that hears of new leaders long after all
-//! others, a candidate that comes back late or never, and clients that never time out.
+//! Generates faults that lead to rare situations, which randomly timed faults hardly ever produce:
+//! - a member with an incomplete log that must still answer,
+//! - a reply that reaches a later incarnation of its receiver,
+//! - a member that hears of new leaders long after all other members,
+//! - a candidate that comes back late or never,
+//! - clients that never time out.
 //!
 //! These faults are drawn from a separate random sequence and added to the seed's other faults. So a seed that gets
-//! none of them keeps its scenario.
+//! none of these faults has the same scenario as it would have without this module.
 
 use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
@@ -42,8 +45,9 @@ fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay
     Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
 }
 
-/// Several times, a member loses its newest records, including their id slots, and restarts immediately. Before it has
-/// repaired the records, other members need its answer for a read. If the leader fails too, they need its promise.
+/// Several times, a member loses its newest journal records and restarts immediately. The id slots (the second copies
+/// of the record headers) are lost too, so the member cannot tell which records are gone. Before the member has
+/// repaired its log, the others need its answer for a read. If the leader fails too, they need that member's promise.
 fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -129,8 +133,8 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
-/// leader, and learns the next leader's decisions from its peers. If the lagging member is one of the stable members,
-/// it blocks every leader, so liveness is not checked in that case.
+/// leader, and learns the next leader's decisions from its peers. If the lagging member is one of the stable members
+/// (those that must make progress in the liveness phase), it blocks every leader, so liveness is not checked then.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -184,7 +188,8 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
 /// answered. Faults that prevent connections to a member are removed, and clients start after the cluster has been
-/// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
+/// bootstrapped. Each client also pauses once when the leader starts to confirm a read, and reads no responses
+/// during that pause. This function does nothing in a cluster with leases.
 pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
@@ -193,12 +198,12 @@ pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     }
     *client_network = Links { delay: client_network.delay, ..Links::default() };
     overrides.clear();
-    let spares_connections = |action: &Action| match action {
+    let keeps_connections_intact = |action: &Action| match action {
         Partition(partition) => !partition.sides.groups.iter().flatten().any(|end| matches!(end, Endpoint::Client(_))),
         Pause(_) | PauseClient(_) | Transfer(_) | SlowDown(_) | Skew(_) => true,
         _ => false,
     };
-    plan.retain(|line| spares_connections(&line.action));
+    plan.retain(|line| keeps_connections_intact(&line.action));
     plan.extend((0..cluster.clients).map(|client| Line {
         condition: Condition::At(Time::ZERO),
         action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Span::millis(100)).into() }.into(),

@@ -1,8 +1,9 @@
 //! Disk damage that moves from member to member, so that the cluster must rely on repaired copies.
 //!
 //! A single damaged member hardly tests the repair: the others keep intact copies of everything, so nobody ever asks
-//! for the repaired copies. Here the next member is damaged as soon as the fault budget allows: when the previous
-//! member reports a complete log. Meanwhile one undamaged member is cut off, so it has no copy of the new batches.
+//! for the repaired copies. Here the members are damaged in turn. The fault budget, which limits damage to what the
+//! cluster must survive, allows damage to the next member as soon as the previous member reports that its log is
+//! complete again. Meanwhile one undamaged member is cut off, so it has no copy of the new batches.
 
 use super::draw::Draw;
 use crate::scenario::{
@@ -51,7 +52,8 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// With eager seals: a record is corrupted as soon as the member has acknowledged it, and a crash follows at once.
+/// Corrupts a record as soon as the member has acknowledged it, and crashes the member right afterwards. The scenario
+/// uses [`Seal::Eager`], with which the member can identify even its newest record if that record is corrupt.
 fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);

@@ -38,7 +38,8 @@ fn crashes(random: &mut RandomFaults<'_>) {
 }
 
 /// A crash, a stop, or a leadership transfer. If only one node goes down, then with probability 1/8 no restart is
-/// scheduled. A stable member then stays down until the liveness phase, and any other member stays down permanently.
+/// scheduled. The node then stays down permanently, unless it is a stable member (one that must work in the liveness
+/// phase). A stable member stays down only until that phase begins.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(8) { None } else { Some(duration) };
@@ -163,7 +164,8 @@ fn wrong_hashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// Moves the cluster to a round just below a power of two, so that the rounds of the next views cross it.
+/// Raises the cluster's round (the number in a view) to just below a power of two, so that the next elections take the
+/// round past that power of two.
 fn high_views(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(8) {
         let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);

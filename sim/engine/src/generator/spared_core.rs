@@ -2,8 +2,9 @@
 //! those members keep serving clients during the faults.
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
-//! protocol. Here the faults spare the stable members from the second quarter of the run on. Lasting effects of the
-//! earlier faults, such as an unset timer or a forgotten client, then show up as an outage.
+//! protocol. Here the faults spare the stable members from the second quarter of the run on. If an earlier fault has
+//! triggered a bug with a lasting effect, such as a timer that is never set again or a client that is never answered,
+//! that bug then shows up as an outage.
 
 use super::draw::Draw;
 use crate::choice::round_to_two_digits;
@@ -37,7 +38,8 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         |action: &Action| matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node));
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
-        // `Heal` does not end a `Miscount`, so even an early one is removed unless its target is a non-stable member.
+        // `Heal` does not end a `Miscount`, the fault that makes a member report wrong state hashes. So even an early
+        // `Miscount` is removed, unless its target is a non-stable member.
         targets_non_stable(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut add_line = |at: u64, action: Action| {

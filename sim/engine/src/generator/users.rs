@@ -1,4 +1,4 @@
-//! Draws whether a run has users.
+//! Decides at random whether the clients of a run authenticate as users.
 
 use super::{Draw, skip_restore_if_faults_target_indexes};
 use crate::scenario::{
@@ -20,9 +20,9 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     workload.watches = workload.watches.max(1);
     let sessions = &mut cluster.options.limits.sessions;
     if *sessions < Limits::DEFAULT.sessions {
-        // Clients keep their sessions alive, so a lowered limit must have room for all of them. A user gets another
-        // session only while the free session slots outnumber that user's sessions. All clients may share one user, so
-        // the limit is nearly doubled.
+        // Clients keep their sessions alive, so a session limit below the default must still allow one session per
+        // client. But a user can open another session only while more sessions are free than that user already has. If
+        // all clients share one user, n sessions therefore need a limit of 2n - 1.
         *sessions = 2 * *sessions - 1;
     }
     cluster.restored |= draw.one_in(4);
@@ -39,7 +39,8 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
 mod tests {
     use crate::generator::{Profile, generate};
 
-    /// This seed once had six sessions for six clients. The last client never got one, and `liveness` failed.
+    /// This seed once had a limit of six sessions for six clients. The last client never got a session, and the oracle
+    /// `liveness` failed.
     #[test]
     fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
         let scenario = generate(Profile::Swarm, 169_959_274_438);

@@ -7,7 +7,7 @@ use crate::oracle::Oracle;
 use iosdb_core::{Batch, Change, Configuration, ConfigurationDraft, Digest, DiskNonce, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
-/// Epoch 0, and every later epoch whose change is chosen, even if no member has entered it yet.
+/// Epoch 0, and every later epoch that a chosen change begins, even if no member has entered that epoch yet.
 #[derive(Clone, Debug)]
 pub struct Epochs {
     /// One range per epoch, starting at epoch 0.
@@ -23,7 +23,8 @@ pub struct EpochRange {
     /// The last index; `None` until the next change is chosen.
     pub last: Option<Index>,
     pub draft: ConfigurationDraft,
-    /// Each member's voting disk, in member order. Empty while the bootstrap disks are still the voters.
+    /// For each member, in member order, the id of the disk with which it votes. Empty as long as all members vote with
+    /// the disks with which the cluster was bootstrapped.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
     /// The digest of the change that has begun the epoch; `None` for the first epoch.
@@ -69,7 +70,7 @@ impl Epochs {
         let Some((Change { epoch, disks, .. }, configuration)) = self.requested.get(&digest) else { return };
         let next_epoch = self.ranges.len();
         let previous = self.ranges.last_mut().expect("epoch 0 always has a range");
-        // An entry before `previous.first` belongs to an even earlier epoch, so it cannot end `previous`.
+        // A change at an index before `previous.first` belongs to an even earlier epoch, so it cannot end `previous`.
         if epoch.0 as usize == next_epoch && index >= previous.first {
             let last = Index(index.0 + previous.draft.window - 1);
             previous.last = Some(last);

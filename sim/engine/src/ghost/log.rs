@@ -16,7 +16,7 @@ pub struct Log {
     base: Index,
     /// The result of executing the log up to `base`; `None` if `base` is zero.
     base_outcome: Option<Outcome>,
-    /// One slot per index above the base.
+    /// One slot per index above `base`.
     slots: Vec<Slot>,
     /// Everything up to this index is chosen.
     prefix: Index,
@@ -31,7 +31,7 @@ struct Slot {
     proposals: Vec<Proposal>,
     /// Batches that leaders proposed here, each with the time of its first proposal.
     first_proposed: Vec<(Digest, Time)>,
-    /// The first client batch sent for this index.
+    /// The first non-empty batch that was sent for this index. Only recorded with index exclusivity.
     client_batch: Option<Digest>,
     /// The result of executing the batch, as computed by the first member that executed it.
     outcome: Option<Outcome>,
@@ -139,7 +139,7 @@ impl Log {
         self.base.next()
     }
 
-    /// The highest known index.
+    /// The highest index at which anything is recorded, or `base` if there is none.
     pub fn last(&self) -> Index {
         self.base.plus(self.slots.len() as u64)
     }
@@ -160,7 +160,7 @@ impl Log {
             let prefix = self.prefix;
             return Err((
                 Oracle::Window,
-                format!("{view} proposes {index}, but only {prefix} is chosen: the window ends at {limit}"),
+                format!("{view} proposes {index}, but the chosen prefix ends at {prefix}: the window ends at {limit}"),
             ));
         }
         self.record_proposal(view, index, digest)?;
@@ -193,7 +193,7 @@ impl Log {
         self.proposal(view, index, digest).map(|_| ())
     }
 
-    /// Checks that no other client batch was ever sent for `index`.
+    /// Records that a batch of client commands was sent for `index`. Fails if a different one was sent for it before.
     pub fn record_client_batch(&mut self, index: Index, digest: Digest) -> Result<(), Finding> {
         let first = *self.slot_mut(index)?.client_batch.get_or_insert(digest);
         if first == digest {
@@ -270,7 +270,8 @@ impl Log {
         let slot = &mut self.slots[position];
         let lowest = match slot.chosen {
             Some((_, other)) if other != digest => {
-                return Err((Oracle::Agreement, format!("{index}: {digest} is chosen in {view}, {other} before")));
+                let text = format!("{index}: {digest} is chosen in {view}, but {other} was chosen before");
+                return Err((Oracle::Agreement, text));
             }
             Some((lowest, _)) => lowest.min(view),
             None => view,
@@ -279,7 +280,7 @@ impl Log {
         if let Some(other) = slot.proposals.iter().find(|p| p.view > lowest && p.digest != digest) {
             return Err((
                 Oracle::Agreement,
-                format!("{index}: {digest} is chosen in {lowest}, {} had proposed {}", other.view, other.digest),
+                format!("{index}: {digest} is chosen in {lowest}, but {} had proposed {}", other.view, other.digest),
             ));
         }
         while let Some((_, digest)) = self.slot(self.prefix.next()).and_then(|slot| slot.chosen) {
@@ -289,8 +290,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the proposal of `view` at `index`, and records it first if it is new. A known proposal fails if its
-    /// batch differs from `digest`. A new proposal fails if another batch is chosen in a lower view.
+    /// Returns the proposal of `view` at `index`, and records it first if it is new. Fails if `view` has already
+    /// proposed another batch there, or if the proposal is new and another batch is chosen in a lower view.
     fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, Finding> {
         let slot = self.slot_mut(index)?;
         if let Some(at) = slot.proposals.iter().position(|p| p.view == view) {
@@ -306,7 +307,7 @@ impl Log {
         if let Some((lower, chosen)) = slot.chosen.filter(|(lower, chosen)| view > *lower && *chosen != digest) {
             return Err((
                 Oracle::Agreement,
-                format!("{index}: {view} proposes {digest}, {chosen} is already chosen in {lower}"),
+                format!("{index}: {view} proposes {digest}, but {chosen} is already chosen in {lower}"),
             ));
         }
         slot.proposals.push(Proposal { view, digest, accepted: NodeSet::EMPTY, forgotten: NodeSet::EMPTY });
@@ -317,7 +318,8 @@ impl Log {
         self.slots.get(self.position(index))
     }
 
-    /// The slot of an index. An index beyond any possible window is a violation and must not cause an allocation.
+    /// The slot of an index. Creates the slot if needed. An index beyond any possible window is reported as a
+    /// violation, so that a huge index cannot cause a huge allocation.
     fn slot_mut(&mut self, index: Index) -> Result<&mut Slot, Finding> {
         if index <= self.base || index > self.prefix.plus(WINDOW_MAX) {
             let prefix = self.prefix;

@@ -1,9 +1,9 @@
 //! Tracks members that have lost data, and checks that they do not act as if they had it. The lost data is either log
 //! records that recovery could not identify, or the state in a snapshot.
 //!
-//! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
-//! index, and must report the loss in every promise. These rules apply until all indexes that the member may have
-//! accepted before its restart are committed.
+//! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use the last
+//! index of its log, because it may have accepted higher ones. It must also report the loss in every promise. These
+//! rules apply until all indexes that the member may have accepted before its restart are committed.
 
 use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;
@@ -27,7 +27,8 @@ impl Losses {
 }
 
 impl Ghost {
-    /// Records the start of a member. `loss` is true if it reports that it has lost records and cannot tell which.
+    /// Records the start of a member. `loss` is true if the member reports that it has lost records and cannot tell
+    /// which.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);

@@ -1,4 +1,6 @@
-//! The durable state of one member, and the member's statements that rely on this state.
+//! The ghost's model of one member: its durable state, and what it has told others in reliance on that state.
+//!
+//! Points in time are given as *events*: the ghost numbers the events of a run in the order in which it sees them.
 
 use super::Finding;
 use crate::oracle::Oracle;
@@ -21,9 +23,9 @@ pub struct MemberModel {
     pub own_view_promised: View,
     /// The highest durable incarnation.
     pub incarnation: Incarnation,
-    /// Whether a durable identity has recorded the bootstrap of the cluster.
+    /// Whether a durable identity record says that the cluster has been bootstrapped.
     pub is_bootstrapped: bool,
-    /// The index up to which a durable snapshot covers everything.
+    /// The last index that a durable snapshot covers.
     pub snapshot: Index,
     /// The highest commit index in a durable record.
     pub recorded_commit_index: Index,
@@ -31,7 +33,7 @@ pub struct MemberModel {
     pub accepted: Index,
     /// The disk id that the member has announced.
     pub nonce: Option<DiskNonce>,
-    /// Whether that disk joined an already running cluster. Such a disk votes only once a configuration change
+    /// Whether this disk was added to a running cluster. Such a disk votes only once a configuration change
     /// makes it a voter.
     pub has_joined: bool,
     /// The highest promise implied by any message that the member has sent. After sending that message, the member
@@ -58,17 +60,17 @@ pub struct MemberModel {
 /// The state of one incarnation. It is reset at each start.
 #[derive(Clone, Debug, Default)]
 pub struct Volatile {
-    /// The number of starts; zero before the first.
+    /// How often the member has started; zero before its first start.
     pub start_count: u64,
     /// The promise held in memory.
     pub promised: Option<View>,
-    /// The promises of this incarnation with the event at which each was made, starting with the one found on disk.
-    /// Older promises are kept, because a promise is sent only after its sync, and by then the member may have made
-    /// newer ones. The event matters, because a promise need not report records that became durable after that event.
+    /// The promises of this incarnation, each with the event at which it was made. The first is the promise found on
+    /// disk. Older promises are kept, because a promise is sent only once it is durable, and by then the member may
+    /// have made newer ones. The event is kept, because a promise need not report records that became durable later.
     promises: Vec<(View, u64)>,
     /// The index up to which everything was executed.
     pub applied: Index,
-    /// The last executed request: index and position.
+    /// The last executed request: the index of its batch, and its position in that batch.
     pub executed: (Index, u32),
     /// The last view that the member led.
     pub last_led_view: Option<View>,
@@ -78,13 +80,11 @@ pub struct Volatile {
     pub closing_sessions: BTreeMap<(ConnectionId, u64), SessionId>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
-    /// An event number. As the leader of an earlier view, the member confirmed all reads that arrived before this
-    /// event. The answers to these reads may be sent late, because an answer waits until its client has received
-    /// earlier answers.
+    /// All reads that arrived before this event were confirmed while the member led an earlier view. The answers to
+    /// these reads may be sent late, because an answer waits until its client has received earlier answers.
     pub reads_confirmed_before: u64,
-    /// An event number, not an index: the latest read index from a leader covers all reads that arrived before
-    /// this event.
-    pub read_index_received: u64,
+    /// The latest read index from a leader covers all reads that arrived before this event.
+    pub read_index_covers_before: u64,
     /// For each peer: the incarnation whose `Hello` this member has accepted last.
     pub verified_incarnations: BTreeMap<NodeId, Incarnation>,
     /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
@@ -92,7 +92,7 @@ pub struct Volatile {
     reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,
 }
 
-/// The state of the cluster when a read arrived.
+/// An unanswered read, with the state of the cluster when the read arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PendingRead {
     pub mode: ReadMode,
@@ -148,7 +148,7 @@ pub struct ReportedEntry {
     pub accepted: Option<(View, Digest)>,
     /// Whether the node knows that the batch is committed.
     pub committed: bool,
-    /// A newer record that is unreadable except for its id.
+    /// A newer record at this index whose batch is lost, while its header is readable.
     pub unknown: Option<Unknown>,
     /// Whether the node is certain that it has lost no newer record at this index.
     pub certain: bool,
@@ -185,7 +185,8 @@ impl MemberModel {
         (self.base, self.snapshot) = (base, base);
     }
 
-    /// The state after an empty disk replaces this one. Messages sent with the old disk still count.
+    /// The model after the member's disk is replaced by an empty one. Messages that the member sent while it had the
+    /// old disk still count.
     pub fn with_new_disk(&self) -> Self {
         let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
         let (high_water_sent, heartbeat_acks) = (high_water_sent.clone(), heartbeat_acks.clone());
@@ -201,15 +202,16 @@ impl MemberModel {
         }
     }
 
-    /// Records the number of a request whose response carries only this number and an incarnation. Incarnations start
-    /// over on each new disk, so the request number must be above all request numbers that earlier disks used.
+    /// Records the number of a request to a peer, and checks that it is above all numbers used with earlier disks. A
+    /// response is matched to its request only by this number and an incarnation, and incarnations start over on each
+    /// new disk.
     pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
             None => Ok(()),
             Some(highest) => Err((
                 Oracle::Epoch,
-                format!("{} sends request {number}; a disk that it replaces has used up to {highest}", self.node),
+                format!("{} sends request {number}, but its earlier disk used numbers up to {highest}", self.node),
             )),
         }
     }
@@ -228,7 +230,8 @@ impl MemberModel {
         self.incarnation = self.incarnation.max(incarnation);
     }
 
-    /// Sets the durable state back to `before`. The model still remembers the messages sent since then.
+    /// Rolls the durable state and `promise_sent` back to `before`. The model keeps everything else that it knows about
+    /// the messages sent since then.
     pub fn forget(&mut self, before: MemberModel) {
         let MemberModel { promised, snapshot, recorded_commit_index, accepted, promise_sent, committed, .. } = before;
         (self.promised, self.snapshot, self.recorded_commit_index) = (promised, snapshot, recorded_commit_index);
@@ -354,7 +357,7 @@ pub struct DurableEntry {
 
 impl DurableEntry {
     /// Whether a node's report includes these records, or admits that they may be lost. `loss` is true if the node
-    /// reports an incomplete log.
+    /// reports that its log is incomplete.
     pub fn agrees_with(&self, reported: Option<ReportedEntry>, loss: bool) -> bool {
         if self.committed.is_none() && self.accepted.is_none() {
             return true;
@@ -369,8 +372,8 @@ impl DurableEntry {
                 return true;
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
-            // or as a record of which only the id is readable. The code below checks that the reported view is not
-            // lower than that of the durable acceptance. A report with only the id occurs in
+            // or as a record of which only the header is readable. The code below checks that the reported view is not
+            // lower than that of the durable acceptance. A report with only the header occurs in
             // `scenarios/commit-lost-after-its-batch-rotted.ios`.
             let is_reported = has_same_batch || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_reported) {
@@ -394,7 +397,7 @@ impl std::fmt::Display for DurableEntry {
     }
 }
 
-/// Describes a node's statement.
+/// Describes a node's statement about one index, for an error message.
 pub fn describe(reported: Option<ReportedEntry>) -> String {
     let Some(reported) = reported else { return "absent".to_string() };
     let mut text = match reported.accepted {

@@ -19,7 +19,7 @@ const BATCH_HEADER_BYTES: usize = 13;
 /// Higher than every view.
 pub(super) const VIEW_MAX: View = View { round: u64::MAX, node: NodeId(u8::MAX) };
 
-/// The scope of a node's report about its log, after a restart or in a promise.
+/// What a node's report about its log must cover. A node makes such a report after a restart, and in a promise.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReportScope {
     pub(super) from: Index,
@@ -81,6 +81,7 @@ impl Ghost {
             }
             PeerMessage::Diverged { index, state_hash } => self.check_state_hash(node, "claims", *index, *state_hash),
             PeerMessage::HeartbeatAck { view, checkpoint, incomplete_until, .. } => {
+                // Index zero means that the sender is waiting for a snapshot, and so cannot lead.
                 if *incomplete_until != Some(Index::ZERO) {
                     self.check_state_present(node, Oracle::Leadership, "reports that it could lead")?;
                 }
@@ -373,7 +374,8 @@ impl Ghost {
         }
     }
 
-    /// Checks the answer to a read. It must be valid for one of the modes in which the read was requested.
+    /// Checks the answer to a read. A client may send the same read several times, so the answer must be valid for at
+    /// least one of the unanswered copies, in the read mode of that copy.
     fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         self.check_state_present(node, Oracle::Read, "answers a read")?;
@@ -411,19 +413,19 @@ impl Ghost {
         }
         Err((
             Oracle::Read,
-            format!("{node} answers a read from the state after {applied}; {executed} was executed when it arrived"),
+            format!("{node} answers a read from the state after {applied}; {executed} was executed before the read"),
         ))
     }
 
-    /// Checks a quorum read: after the read arrived, the members of a phase 1 quorum must have sent the reader the last
-    /// index of their logs, all in the same epoch. If this check fails, the caller still accepts a valid leader read or
-    /// read index.
+    /// Checks a quorum read: after the read arrived, the members of a phase 1 quorum must have sent `node` the last
+    /// index of their logs, all in the same epoch. If this check fails, `check_read` still accepts the read if it is
+    /// valid as a leader read or as a read with a read index.
     fn check_quorum_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let mut reported = NodeSet::EMPTY;
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
             let epoch_range = self.log.epochs().range_of(epoch)?;
-            // If the reader had accepted the last entry of an epoch, the read waits until that epoch has ended. The
+            // If `node` had already accepted the last entry of an epoch, the read waits until that epoch has ended. The
             // next epoch may be active by then, so a quorum of the old epoch proves nothing.
             if epoch_range.last.is_some_and(|last| read.accepted >= last) {
                 continue;
@@ -441,8 +443,8 @@ impl Ghost {
     }
 
     /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. Either of two facts
-    /// proves that it still led when the read arrived: a phase 2 quorum acknowledged it after the arrival, or it held a
-    /// lease.
+    /// proves that it still led when the read arrived: a phase 2 quorum acknowledged the leader after the read arrived,
+    /// or the leader held a lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
@@ -460,7 +462,9 @@ impl Ghost {
         if self.log.epochs().range_of(view.epoch())?.quorums.phase2(followers) {
             return Ok(());
         }
-        Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
+        let why =
+            format!("{node} answers a read in {view}, but only {followers} followed that view after the read arrived");
+        Err((Oracle::Read, why))
     }
 
     /// The highest event number such that every member of some phase 2 quorum has acknowledged `node` in `view` at that
@@ -508,7 +512,7 @@ impl Ghost {
         };
         for reader in to.iter() {
             let volatile = &mut self.member(reader).volatile;
-            volatile.read_index_received = volatile.read_index_received.max(event);
+            volatile.read_index_covers_before = volatile.read_index_covers_before.max(event);
         }
         Ok(())
     }
@@ -517,7 +521,7 @@ impl Ghost {
     /// member.
     fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
-        if read.at < self.members[usize::from(node.0)].volatile.read_index_received {
+        if read.at < self.members[usize::from(node.0)].volatile.read_index_covers_before {
             return Ok(());
         }
         Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))

@@ -10,8 +10,8 @@
 //! the first violation is kept, because later ones follow from it.
 //!
 //! A chosen batch stays chosen for the ghost even if a fault destroys copies of it, because being chosen is a fact
-//! about the past. Detectable damage changes nothing here. The node has to report the damaged entry as unknown, and
-//! the ghost checks that it does.
+//! about the past. Likewise, detectable damage to a disk does not change the ghost's model. The node has to report the
+//! damaged entry as unknown, and the ghost checks that it does.
 
 mod credit;
 mod epochs;
@@ -57,7 +57,7 @@ struct Effect {
     position: u32,
     /// The revision in the replies; `None` until the client is answered.
     revision: Option<Revision>,
-    /// The hash of the full reply; `None` until the client gets a reply that is not brief.
+    /// The hash of the full reply; `None` until the client gets that reply. (A retry may get only a brief form.)
     reply_hash: Option<u64>,
 }
 
@@ -98,18 +98,19 @@ pub struct Ghost {
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// For each session whose client was told that it is closed: the index of a batch that closes it.
     closed_sessions: BTreeMap<SessionId, Index>,
-    /// The first durable snapshot of each index.
+    /// For each index: the seal (the identifying metadata) of the first durable snapshot at that index.
     snapshot_seals: BTreeMap<Index, SnapshotSeal>,
     /// The highest index executed anywhere.
     highest_executed: Index,
     stamps: Stamps,
     losses: Losses,
     credits: Credits,
-    /// The forwarded changes that a leader has answered, each identified by the follower and the request's nonce.
+    /// The configuration changes that a follower has forwarded and a leader has answered. Each is identified by the
+    /// follower and the request's nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
     event_count: u64,
-    /// Present if the oracle `refinement` is on.
+    /// Maps events to actions of the proved model. Present if the oracle `refinement` is on.
     mapping: Option<Box<Mapping>>,
     checks_only_refinement: bool,
     checks: Checks,
@@ -118,7 +119,7 @@ pub struct Ghost {
 
 impl Ghost {
     /// The ghost of a cluster of `machine_count` machines with empty disks. `options` apply to every member.
-    /// `max_drift_ppm` is the largest rate error of any fast clock.
+    /// `max_drift_ppm` is the most that any clock runs fast, in parts per million.
     pub fn new(configuration: &Configuration, machine_count: u8, options: &Options, max_drift_ppm: u32) -> Self {
         let machines: NodeSet = (0..machine_count).map(NodeId).collect();
         Self {
@@ -169,10 +170,10 @@ impl Ghost {
         }
     }
 
-    /// Records that a member has executed the entry at `index` that starts a restored cluster. A session that is
-    /// registered at this index has `first` as the `index` field of its id.
-    pub fn record_restored_start(&mut self, index: Index, first: u64) {
-        self.stamps.restored_start.get_or_insert((index, first));
+    /// Records that a member has executed the entry at `index` that starts a restored cluster. From that entry on,
+    /// session ids are offset from log indexes: a session registered at `index` has `first_session_index` in its id.
+    pub fn record_restored_start(&mut self, index: Index, first_session_index: u64) {
+        self.stamps.restored_start.get_or_insert((index, first_session_index));
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.
@@ -269,7 +270,7 @@ impl Ghost {
         self.log.accepted(node, index, view).is_some_and(|(_, accepted_digest)| accepted_digest != digest)
     }
 
-    /// Whether a member has taken part in the bootstrap and its current incarnation is durable.
+    /// Whether `incarnation` is the latest durable incarnation of a member, and the member has made a durable promise.
     pub fn is_incarnation_durable(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let member = &self.members[usize::from(node.0)];
         member.promised > View::ZERO && member.incarnation == incarnation
@@ -290,8 +291,8 @@ impl Ghost {
 
     /// Discards a member's rollback point. If `rolls_back` is set, the member first returns to that state.
     pub fn resolve_rollback(&mut self, node: NodeId, rolls_back: bool) {
-        let Some(slot) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
-        let (member, log) = self.rollback_points.swap_remove(slot);
+        let Some(found) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
+        let (member, log) = self.rollback_points.swap_remove(found);
         if rolls_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
@@ -313,7 +314,8 @@ impl Ghost {
         }
     }
 
-    /// Records that lost records may reappear on a disk. The proved model has no such step.
+    /// Called when unreadable bytes of a disk become readable, so that lost records may reappear. The proved model has
+    /// no such step, so the oracle `refinement` stops checking this run.
     pub fn on_disk_mended(&mut self) {
         if let Some(mapping) = &mut self.mapping {
             mapping.end();
@@ -378,7 +380,8 @@ impl Ghost {
                 self.check_commit_index(node, "records", index)
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
-            // Slot records only duplicate the record bodies, and markers of lost records do not prove an acceptance.
+            // These facts prove no acceptance. A slot only repeats the header of a record, whose own fact is checked
+            // above. The others are bookkeeping of the journal, such as markers of lost records.
             Fact::Unknown { .. }
             | Fact::Loss
             | Fact::Whole
@@ -410,8 +413,8 @@ impl Ghost {
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        // The snapshot's seal might not be durable yet and exist only in the page cache, but the blocks that it refers
-        // to were durable before the seal was written.
+        // The seal of a recovered snapshot may so far exist only in the page cache. That is allowed, because the
+        // snapshot's blocks were durable before the seal was written. So only the state hash is checked.
         let result = match recovered.snapshot {
             Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),
@@ -431,7 +434,7 @@ impl Ghost {
         self.record_violation(now, result);
     }
 
-    /// Checks a message that a node sends. A broadcast causes only one call.
+    /// Checks a message that a node sends. For a broadcast, this is called once, not once per recipient.
     pub fn on_send(&mut self, now: Time, node: NodeId, to: NodeSet, message: &PeerMessage) {
         if self.rejected_members.contains(node) {
             return;

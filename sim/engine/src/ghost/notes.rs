@@ -96,7 +96,8 @@ impl Ghost {
         self.check_state_present(node, Oracle::Leadership, "starts an election")
     }
 
-    /// Checks that a session in the table of `node` was not closed by a batch that `node` has already applied.
+    /// `node` still has `session` in its session table. Checks that `node` has not applied a batch that closed the
+    /// session.
     fn check_not_closed(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.closed_sessions.get(&session).filter(|closed_at| **closed_at <= applied) {
@@ -105,9 +106,9 @@ impl Ghost {
         }
     }
 
-    /// A member must not accept an earlier incarnation of a disk after a later one, because the earlier one may be an
-    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so the check skips a peer
-    /// whose disk joined after the bootstrap.
+    /// A member must not accept an earlier incarnation of a peer after a later one, because the earlier incarnation may
+    /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over on a new
+    /// disk, so the check skips a peer whose disk joined after the bootstrap.
     fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);
@@ -157,8 +158,8 @@ impl Ghost {
             return Err((
                 Oracle::Once,
                 format!(
-                    "request {sequence} of {session} takes effect at {index}/{position} on {node} and at {}/{} \
-                     elsewhere or before",
+                    "request {sequence} of {session} takes effect at {index}/{position} on {node}, but has already \
+                     taken effect at {}/{} on this or another member",
                     first.index, first.position
                 ),
             ));

@@ -1,4 +1,6 @@
 //! The individual invariants. Each function counts its check and describes the contradiction that it finds.
+//!
+//! A parameter named `action` is the verb for that description, such as "acknowledges".
 
 use super::{Finding, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
@@ -26,7 +28,7 @@ impl Ghost {
         if view.epoch() > entered_epoch {
             return Err((
                 Oracle::Epoch,
-                format!("{node} accepts {index} in {view}, and has durably entered only epoch {entered_epoch}"),
+                format!("{node} accepts {index} in {view}, but has durably entered only epoch {entered_epoch}"),
             ));
         }
         if is_new && view < promise_sent {
@@ -43,7 +45,10 @@ impl Ghost {
     pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         if !self.is_voter(node, view.epoch())? {
-            return Err((Oracle::Epoch, format!("{node} sends {what} of {view}, and its disk has no vote there")));
+            return Err((
+                Oracle::Epoch,
+                format!("{node} sends {what} of {view}, but its disk has no vote in that epoch"),
+            ));
         }
         self.member(node).check_promise_durable(view, what)
     }
@@ -54,7 +59,7 @@ impl Ghost {
         let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
         // If the epoch lists no disks, or this disk has not announced its nonce yet, the disk votes only if it took
-        // part in the bootstrap. No epoch lists a joined disk before that disk has announced its nonce.
+        // part in the bootstrap. A disk that joined later is not listed in any epoch until it has announced its nonce.
         Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(disk, nonce)| nonce == *disk))
     }
 
@@ -64,7 +69,7 @@ impl Ghost {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().range_of(epoch)?.first;
         if self.is_voter(node, epoch)? {
-            return Err((Oracle::Epoch, format!("{node} leaves, and has a vote in epoch {epoch}")));
+            return Err((Oracle::Epoch, format!("{node} leaves but has a vote in epoch {epoch}")));
         }
         if self.log.prefix() < first {
             return Err((Oracle::Epoch, format!("{node} leaves before epoch {epoch} has chosen its first entry")));
@@ -73,7 +78,7 @@ impl Ghost {
     }
 
     /// Checks that a removed disk does not regain its vote in `epoch`. The member with that disk might have stopped
-    /// permanently, so no later epoch may count on it.
+    /// permanently, so no later epoch may count on its vote.
     fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), Finding> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -105,7 +110,10 @@ impl Ghost {
         {
             return Ok(());
         }
-        Err((Oracle::Durability, format!("{node} {action} {digest} at {index} in {view}, which is not durable there")))
+        Err((
+            Oracle::Durability,
+            format!("{node} {action} {digest} at {index} in {view}, which is not durable on its disk"),
+        ))
     }
 
     /// Whether `node` holds this batch durably, in any view.
@@ -146,15 +154,18 @@ impl Ghost {
 
     /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that executing this
     /// prefix produces on every member. All snapshots of an index must also have the same bytes. Equal state hashes are
-    /// not enough: the hash does not cover a pending configuration, and one member may finish a snapshot transfer that
-    /// another member began.
+    /// not enough: the hash does not cover a pending configuration, and the receiver of a snapshot may get its first
+    /// part from one member and the rest from another. `seal` describes the snapshot.
     pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
         let first = *self.snapshot_seals.entry(index).or_insert(seal);
         if first.length != seal.length || first.block == seal.block && first.checksum != seal.checksum {
-            return Err((Oracle::Application, format!("{node} has a snapshot of {index} that differs from another")));
+            return Err((
+                Oracle::Application,
+                format!("{node} has a snapshot of {index} that differs from another snapshot of that index"),
+            ));
         }
         let member = self.member(node);
         member.snapshot = member.snapshot.max(index);
@@ -244,7 +255,7 @@ impl Ghost {
         let entered = identity.entered.as_deref().map(|EnteredEpoch { first, draft, disks, .. }| (first, draft, disks));
         self.check_no_removed_disk_votes(epoch)?;
         if entered != Some((&first, &draft, &disks)) {
-            return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with another configuration")));
+            return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with the wrong configuration")));
         }
         let (snapshot, recorded) = (self.member(node).snapshot, self.member(node).recorded_commit_index);
         if snapshot.max(recorded).next() < first {
@@ -255,7 +266,10 @@ impl Ghost {
         }
         for index in (snapshot.next().0..first.0).map(Index) {
             if !self.log.chosen(index).is_some_and(|chosen| self.holds_batch(node, index, chosen)) {
-                return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} at {first}, and lacks {index}")));
+                return Err((
+                    Oracle::Epoch,
+                    format!("{node} enters epoch {epoch} at {first}, but lacks entry {index}"),
+                ));
             }
         }
         Ok(())
@@ -279,8 +293,9 @@ impl Ghost {
         Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
     }
 
-    /// Checks that a leader may rely on its lease for a read that has just arrived. This requires that no other leader
-    /// has been elected yet, and that the lease still binds a phase 2 quorum even with the worst permitted clock error.
+    /// Checks that a leader may rely on its lease for a read that has just arrived. Two conditions must hold. First,
+    /// no other leader has been elected yet. Second, a phase 2 quorum is still bound by the lease, even with the worst
+    /// permitted clock error.
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
@@ -292,7 +307,7 @@ impl Ghost {
         if epoch_range.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {
             return Err((
                 Oracle::Read,
-                format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
+                format!("{node} relies on a lease of {view}, but has executed that view's whole epoch"),
             ));
         }
         let event_number = self.event_count;

@@ -21,15 +21,15 @@ pub(super) struct Stamps {
     /// The real time and log time of the batch at which log time lagged most behind real time. From that batch to any
     /// later one, log time must not advance by more than the real time that passed.
     baseline: Option<TimeSample>,
-    /// For each view: index and time of the latest stamp. Until the first stamp: the commit index and log time at which
-    /// the leader took over.
+    /// The index and time of the latest stamp in each view. Until a view has a stamp, its entry holds the commit index
+    /// and log time at which its leader took over.
     last_stamp: BTreeMap<View, (Index, Time)>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
     expired: Vec<(NodeId, SessionId)>,
-    /// For a cluster restored from a backup: the log index of the entry that started it, and the `SessionId::index`
-    /// that corresponds to this log index. The two numbers may differ.
+    /// For a cluster restored from a backup: the log index of the entry that started the cluster, and the
+    /// `SessionId::index` of a session registered at that log index. The two numbers may differ.
     pub(super) restored_start: Option<(Index, u64)>,
 }
 
@@ -72,8 +72,8 @@ impl Stamps {
 }
 
 impl Ghost {
-    /// Begins to check the stamps of `view`. Its leader has executed everything up to `commit_index` and issues stamps
-    /// from now on.
+    /// Begins to check the stamps of `view`. The view's leader has executed everything up to `commit_index`, and issues
+    /// stamps from now on.
     pub(super) fn begin_log_time_checks(&mut self, view: View, commit_index: Index) {
         let start_time = if commit_index == Index::ZERO {
             Some(Time::ZERO)
@@ -162,7 +162,7 @@ impl Ghost {
 
     /// Checks the sessions that `node` expired in a batch, at the first execution of that batch. `sample` holds the
     /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
-    /// A session's activity other than requests is ignored here, because it can only delay the expiry.
+    /// Other activity of a session is ignored here, because such activity can only delay the expiry.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {

@@ -1,4 +1,5 @@
-//! The arguments of faults: each type reads, prints and checks its part of a plan line.
+//! The arguments of faults. A *plan line* is a line of a scenario that schedules a fault. Each argument type reads,
+//! prints and checks its part of that line.
 
 use super::{
     Scenario, check,
@@ -72,7 +73,7 @@ impl Argument for Target {
         match self {
             Target::Node(node) => check::member(scenario, *node),
             Target::It if !has_trigger => {
-                Err("\"it\" is the node of a triggering event, so it needs when or before".into())
+                Err("\"it\" names the node of a triggering event, so it needs \"when\" or \"before\"".into())
             }
             Target::It | Target::Leader => Ok(()),
         }
@@ -102,7 +103,7 @@ impl Argument for NodeId {
     }
 }
 
-/// A second member, such as the receiver of a transfer.
+/// An optional second member, such as the receiver of a leadership transfer.
 impl Argument for Option<NodeId> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         rest.peek().is_some().then(|| NodeId::read(rest)).transpose()
@@ -228,8 +229,8 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
 }
 
 /// `[for=TIME [times=K gap=TIME]]`: the duration of a fault that ends automatically, and how it repeats. Without `for`
-/// the fault lasts until an action ends it (such as `resume` or `heal`), or until the liveness phase heals the node.
-/// Without `gap` the pauses between repetitions are as long as the fault.
+/// the fault lasts until an action ends it (such as `resume` or `heal`), or until the liveness phase at the end of the
+/// run heals the node. Without `gap` the pauses between repetitions are as long as the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FaultDuration {
     pub time: Option<Span>,
@@ -280,7 +281,7 @@ impl Argument for FaultDuration {
     fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         self.time.check(scenario, has_trigger)?;
         let Some(Flap { times, gap }) = self.flap else { return Ok(()) };
-        let max = check::FLAPS_MAX;
+        let max = check::REPETITIONS_MAX;
         check::require((2..=max).contains(&times), || format!("times={times} is not within 2 to {max}"))?;
         check::time(gap)?;
         let length = self.time.unwrap_or(Span::ZERO);

@@ -25,10 +25,10 @@ pub const OPERATIONS_MAX: u32 = 1_000_000;
 /// number of writes in a `load` fault.
 pub const KEYS_MAX: u32 = 1 << 16;
 /// The maximum number of occurrences of a repeated fault.
-pub const FLAPS_MAX: u32 = 1000;
-/// The valid range of a rate limit, in bytes per second.
+pub const REPETITIONS_MAX: u32 = 1000;
+/// The valid range of a bandwidth or throughput limit, in bytes per second.
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
-/// The largest rate error of a clock, in parts per million.
+/// The largest rate error of a clock (how much it runs fast or slow), in parts per million.
 pub const SKEW_PPM_MAX: i32 = 100_000;
 
 impl Cluster {
@@ -100,9 +100,10 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     let etcd = scenario.workload.etcd;
     require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
-        format!("a number of etcd calls is above {OPERATIONS_MAX}")
+        format!("etcd_calls, etcd_watch_requests or etcd_lease_calls is above {OPERATIONS_MAX}")
     })?;
-    // With a credit of 1, a gateway would return credit after every response, even after an empty one.
+    // The credit is the flow control window of a watch. With a window of 1 byte, a gateway would grant new credit after
+    // every response, even after an empty one.
     require(scenario.cluster.gateway_limits.watch_credit_bytes >= 2, || {
         "gateway_watch_credit_bytes is below 2".into()
     })?;
@@ -143,7 +144,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
 }
 
 pub(crate) fn time(span: Span) -> Result<(), String> {
-    require(span <= TIME_MAX, || format!("{span} is longer than the longest time of a scenario, {TIME_MAX}"))
+    require(span <= TIME_MAX, || format!("{span} exceeds the maximum for a time in a scenario, {TIME_MAX}"))
 }
 
 pub(crate) fn rate(rate: u64) -> Result<(), String> {
@@ -186,7 +187,7 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     per_million("slow", disk.slow)?;
     rate(disk.throughput)?;
     require(!disk.has_unlimited_damage || scenario.liveness == Liveness::Off, || {
-        "disk damage beyond what the protocol survives needs \"liveness off\"".into()
+        "beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"".into()
     })
 }
 
@@ -215,16 +216,19 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     })?;
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
-    require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas are above 100% together".into())?;
-    require(!workload.alarms || workload.lockers == 0, || "an alarm would make the lockers fail".into())?;
+    require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
+    require(!workload.alarms || workload.lockers == 0, || {
+        "alarms cannot be combined with lockers: an alarm would make the lockers fail".into()
+    })?;
     require(!workload.users || workload.lockers.max(workload.bank_clients) == 0, || {
-        "a denial would make the lockers and bank clients fail".into()
+        "users cannot be combined with lockers or bank clients: a denied request would make them fail".into()
     })?;
     etcd_clients(scenario)?;
     time(workload.lease)?;
     range("think", workload.think)
 }
 
+/// Validates the liveness phase. Its *core* is the set of stable members, whose faults end when that phase begins.
 fn liveness(scenario: &Scenario) -> Result<(), String> {
     let Liveness::Core { nodes, within } = &scenario.liveness else { return Ok(()) };
     time(*within)?;
@@ -234,7 +238,7 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
     let configurations = scenario.configurations()?;
     let mut quorum_systems = configurations.iter().map(Configuration::quorums);
     require(quorum_systems.all(|quorums| quorums.has_phase1_quorum(core) && quorums.has_phase2_quorum(core)), || {
-        format!("the core {core} lacks a phase 1 or a phase 2 quorum, so it cannot commit anything")
+        format!("the stable members {core} (liveness core=...) must contain a phase 1 and a phase 2 quorum")
     })
 }
 

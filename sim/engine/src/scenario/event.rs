@@ -1,4 +1,5 @@
-//! Protocol events that a plan can wait for, and the subject of a message: its kind, view and index.
+//! Protocol events that the plan of a scenario can wait for. Also defines the *subject* of a message: its kind, view
+//! and index.
 
 use iosdb_core::{
     Index, Note, View,
@@ -27,7 +28,8 @@ pub enum MessageKind {
     Request,
     /// Any message from a member to a client.
     Response,
-    // Random choices are keyed by the discriminant, so new kinds must be added at the end.
+    // Random choices about a message hash the discriminant of its kind. So new kinds must be added at the end, or
+    // existing runs would change.
     Delegate,
     Forward,
     Forwarded,
@@ -96,7 +98,7 @@ impl MessageKind {
 }
 
 /// Former names of messages and events, each with its current name. Scenario files in the repository use the former
-/// names, so these stay valid.
+/// names, so the parser still accepts them.
 const FORMER_NAMES: [(&str, &str); 7] = [
     ("Canvass", "PreVote"),
     ("CanvassReply", "PreVoteReply"),
@@ -112,7 +114,7 @@ pub fn current_name(name: &str) -> &str {
     FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, current)| current)
 }
 
-/// The message fields used by triggers, overrides and keyed random choices.
+/// The fields of a message that triggers and overrides match, and that random choices about the message hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Subject {
     pub kind: MessageKind,
@@ -169,7 +171,8 @@ impl Subject {
     }
 }
 
-/// An action of a node that a plan can wait for. The variants without a comment stand for trace events ([`Note`]).
+/// An action of a node that a plan can wait for. The variants from `Opens` on stand for trace events
+/// ([`Note`]); [`EventKind::of_note`] has the mapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EventKind {
     /// `sends KIND`: a message leaves for one receiver.
@@ -180,13 +183,15 @@ pub enum EventKind {
     Outputs,
     /// `writes`: a disk operation begins.
     Writes,
-    /// `syncs`: a disk operation has ended, and the node is about to be notified or has been notified.
+    /// `syncs`: a disk operation has ended, and the node is notified of that.
     Syncs,
     Opens,
     Bootstraps,
     StartsPreVote,
+    /// `stands`: the node becomes a candidate, and phase 1 starts.
     Stands,
     Leads,
+    /// `opens-window`: a new leader has committed the entries that it recovered, and accepts new requests.
     OpensWindow,
     StepsDown,
     Promises,
@@ -198,12 +203,15 @@ pub enum EventKind {
     Fetches,
     Repairs,
     Retransmits,
+    /// `repeats`: a duplicate request gets the reply of its first execution.
     Repeats,
+    /// `notes-read`: queued reads begin to wait for a heartbeat round.
     NotesRead,
     ConfirmsQuorumRead,
     BeginsSnapshot,
     TakesSnapshot,
     ReceivesSnapshot,
+    /// `installs`: a peer's snapshot has replaced the state.
     Installs,
     /// `enters`: a member votes in a new epoch from now on.
     Enters,
@@ -241,12 +249,12 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// Here a *step* is a trace event. Steps have this `position` or a higher one. Lower positions belong to
-    /// messages, outputs and disk operations.
-    pub const FIRST_STEP: u32 = 83;
+    /// The lowest [`position`](Self::position) of a trace event. All lower positions belong to messages, outputs and
+    /// disk operations.
+    pub const FIRST_TRACE_EVENT: u32 = 83;
 
-    pub fn is_step(self) -> bool {
-        self.position() >= Self::FIRST_STEP
+    pub fn is_trace_event(self) -> bool {
+        self.position() >= Self::FIRST_TRACE_EVENT
     }
 
     /// A unique number below 128 for each kind of event. Each kind of message has one number for sending and one for
@@ -258,7 +266,7 @@ impl EventKind {
             EventKind::Outputs => 80,
             EventKind::Writes => 81,
             EventKind::Syncs => 82,
-            EventKind::Opens => Self::FIRST_STEP,
+            EventKind::Opens => Self::FIRST_TRACE_EVENT,
             EventKind::Bootstraps => 84,
             EventKind::StartsPreVote => 85,
             EventKind::Stands => 86,
@@ -285,7 +293,8 @@ impl EventKind {
         }
     }
 
-    /// Converts a node's trace event to its event kind, view and index; `None` if plans cannot wait for it.
+    /// Converts a node's trace event to its event kind, view and index; `None` if plans cannot wait for that
+    /// trace event.
     pub fn of_note(note: &Note) -> Option<(EventKind, Option<View>, Option<Index>)> {
         Some(match note {
             Note::Opened { promised, .. } => (EventKind::Opens, Some(*promised), None),

@@ -1,5 +1,6 @@
-//! Directives of the form `name key=value ...`. Each directive sets the fields of a [`Record`], which has one table of
-//! keys. That table is used for parsing, printing and spelling suggestions.
+//! Directives (lines of a scenario file) of the form `name key=value ...`. Each directive sets the fields of a struct
+//! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
+//! the directive, and to suggest a correction for a misspelled key.
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;
@@ -85,6 +86,7 @@ impl Value for QuorumSpec {
     }
 }
 
+/// Implements [`Value`] for types that have their own `FromStr` and `Display`.
 macro_rules! words {
     ($($type:ty),*) => {$(
         impl Value for $type {
@@ -137,7 +139,7 @@ impl Value for ClaimKind {
             ("lease", _) => Ok(ClaimKind::Lease),
             (_, Some(Ok(permits @ 1..))) => Ok(ClaimKind::Semaphore(permits)),
             _ => Err(format!(
-                "\"{text}\" is none of lock, election, lease, contender and semaphore:PERMITS with 1 to 255 permits"
+                "\"{text}\" is not lock, election, lease, contender or semaphore:PERMITS (with 1 to 255 permits)"
             )),
         }
     }
@@ -159,7 +161,7 @@ pub trait Record: Default {
     fn set(&mut self, key: &str, text: &str) -> Option<Result<(), String>>;
     /// The value of one field; `None` if there is no such key.
     fn get(&self, key: &str) -> Option<String>;
-    /// All fields that differ from the default, as `key=value` in the order of the keys.
+    /// All fields that differ from the default, as `key=value` pairs in the order of [`Record::KEYS`].
     fn settings(&self) -> Vec<String>;
 }
 

@@ -1,4 +1,4 @@
-//! Parses client operations and overrides.
+//! Parses client operations, and overrides: the `set` lines that decide what happens to a message or a disk operation.
 
 use super::{
     Delivery, Endpoint, Operation, Override, SyncEffect, Verb,
@@ -57,7 +57,7 @@ fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
     let node = node(rest.next("a node")?)?;
     let nth = match rest.pair() {
         Some(("nth", value)) => Value::read(value)?,
-        _ => return Err("nth=K must follow the node: the number of its disk operation".into()),
+        _ => return Err("expected nth=K after the node, to select its K-th disk operation".into()),
     };
     let effect = match rest.next("lost, kept, torn or a length of time")? {
         "lost" => SyncEffect::Lost,

@@ -18,9 +18,10 @@
 //! ```
 //!
 //! A plan is a list of [`Line`]s, each with a condition and an action. A condition is a point in time, a protocol
-//! event, or the end of a client's operation. A condition on a protocol event survives code changes much better than a
-//! fixed time. Small decisions (delays, losses, the effect of a crash on a disk) are derived from the seed and from
-//! the subject of the decision; see [`crate::choice`]. An [`Override`] sets one such decision by hand.
+//! event, or the end of a client's operation. When the code changes, a condition on a protocol event is much more
+//! likely to keep its effect than a fixed time is. Small decisions (delays, losses, the effect of a crash on a disk)
+//! are derived from the seed and from the subject of the decision, such as one message; see [`crate::choice`]. An
+//! [`Override`] sets one such decision by hand.
 //!
 //! The format deliberately has only directives that the simulator implements.
 
@@ -101,12 +102,14 @@ pub struct Scenario {
     pub refinement: Refinement,
 }
 
-/// Whether [`Oracle::Refinement`] checks a run. The setting changes none of the run's events.
+/// Whether [`Oracle::Refinement`] checks a run against the proved model of the protocol. The setting changes none of
+/// the run's events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refinement {
     Off,
     On,
-    /// No other oracle reports a violation. A failed assertion ends the run, but is not reported as a violation.
+    /// Like `On`, but no other oracle reports a violation. A failed assertion ends the run, but is not reported as a
+    /// violation.
     Only,
 }
 
@@ -139,7 +142,7 @@ pub struct Cluster {
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
     pub window: u64,
-    /// Whether each index can only ever carry one client batch.
+    /// Whether the protocol guarantees that no index ever carries two different client batches.
     pub index_exclusivity: bool,
     /// Whether an `Accept` for an index implies that the index one window lower is committed.
     pub implicit_commit: bool,
@@ -155,7 +158,8 @@ pub struct Cluster {
     /// Whether the run includes a rolling upgrade: at each start, a member runs either the newest version or an older
     /// one that is compatible with its data directory.
     pub upgrades: bool,
-    /// Whether members know the time of day, from clocks that differ and jump. Changes then have times and authors.
+    /// Whether members know the time of day. Their wall clocks differ from each other, and may jump. Changes then have
+    /// times and authors.
     pub wall_clocks: bool,
     /// The local settings of every member.
     pub options: Options,
@@ -163,9 +167,9 @@ pub struct Cluster {
     pub gateway_limits: iosdb_gateway::Limits,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
-    /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
-    /// that knows only some members is given stable members (see [`Liveness::Core`]), because any other member can stay
-    /// down permanently.
+    /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
+    /// client knows only some members, those are chosen from the stable members (see [`Liveness::Core`]), because any
+    /// other member can stay down permanently.
     pub known_members: u8,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
@@ -225,8 +229,8 @@ impl Default for Cluster {
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
                 reads_max: 1024,
-                // The scenario decides whether the leader is thrifty. The adaptive mode would make the behaviour depend
-                // on the length of a run.
+                // The scenario decides whether the leader is thrifty, that is, sends a batch only to a quorum at first.
+                // The adaptive mode would make the behaviour depend on the length of a run.
                 thrifty: Thrifty::Off,
                 ..Options::default()
             },
@@ -348,10 +352,10 @@ impl Processor {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Liveness {
     Off,
-    /// The stable members (the scenario's `core`) heal: they restart and resume, links among them and with clients
-    /// work, and their disks and clocks work normally. All other faults are permanent. The stable members must complete
-    /// their repair without client traffic. Then all operations that clients have begun must finish. The time limit
-    /// applies to each of these two stages.
+    /// The stable members (the scenario's `core`) heal. They restart if they have crashed, and resume if they are
+    /// paused. Their disks, their clocks, and their links to each other and to clients work normally. All other faults
+    /// are permanent. The stable members must complete their repair without client traffic. Then all operations that
+    /// clients have begun must finish. The time limit applies to each of these two stages.
     Core {
         /// The stable members. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.
         nodes: Vec<NodeId>,

@@ -34,8 +34,8 @@ pub enum Verb {
     Exists(Vec<u8>),
     /// `count`: the number of keys.
     Count,
-    /// `list PREFIX LIMIT FROM`, or `keys PREFIX LIMIT FROM` without the values: one page of keys under `prefix`,
-    /// starting at `from`.
+    /// `list PREFIX LIMIT FROM`, or `keys PREFIX LIMIT FROM` without the values: one page of the keys that begin with
+    /// `prefix`, starting at the key `from`.
     List {
         prefix: Vec<u8>,
         limit: u32,
@@ -188,8 +188,9 @@ pub struct Workload {
     pub undo: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
-    /// Whether the first client turns authentication on, and changes the rights of the others. Requires either an
-    /// upgrade to the level that supports users, or a restored cluster. In the latter case, the backup includes users.
+    /// Whether the first client turns authentication on, and changes the rights of the others. The cluster must
+    /// either be upgraded to the feature level that supports users, or be restored from a backup. In a run with this
+    /// setting, that backup already contains users.
     pub users: bool,
     pub etcd: EtcdWorkload,
 }
@@ -199,8 +200,8 @@ pub struct Workload {
 pub struct EtcdWorkload {
     /// The number of etcd clients. They have the lowest client ids, and send their operations as etcd calls.
     pub clients: u8,
-    /// The total number of calls in addition to those operations. They have random options, and go to the services for
-    /// keys, cluster and maintenance.
+    /// The total number of extra calls that the etcd clients make besides their operations. These calls have random
+    /// options, and go to etcd's services `KV`, `Cluster` and `Maintenance`.
     pub calls: u32,
     /// The total number of requests on watch streams.
     pub watch_requests: u32,
@@ -210,13 +211,13 @@ pub struct EtcdWorkload {
     pub uses_json: bool,
     /// Whether most membership changes of a `members` fault are sent by the first etcd client, as `Cluster` calls.
     pub changes_members: bool,
-    /// If not zero, four limits are set to this many bytes: a stream's flow control window, a stream's unread replies,
-    /// a watch's credit, and the size of a fragment.
+    /// If not zero, this many bytes is the limit on each of these: a stream's flow control window, a stream's unread
+    /// replies, a watch's credit (its own flow control window), and the size of a fragment of a watch response.
     pub buffer_bytes: u32,
 }
 
 impl EtcdWorkload {
-    /// The number of calls that may write keys which are not in the clients' history.
+    /// The number of calls that may write keys without being recorded in the clients' history.
     pub fn unrecorded_calls(&self) -> u64 {
         if self.clients > 0 { u64::from(self.calls) + u64::from(self.lease_calls) } else { 0 }
     }
@@ -231,7 +232,7 @@ pub enum ClaimKind {
     Semaphore(u8),
     /// Only a lease, which excludes nobody.
     Lease,
-    /// A lock that is acquired in the same way as by etcd's `Lock` call, with a lease that is kept alive separately.
+    /// A lock that the client acquires the way etcd's `Lock` call does, with a lease that is kept alive separately.
     Contender,
 }
 

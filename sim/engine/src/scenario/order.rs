@@ -1,8 +1,9 @@
 //! The `order` directive: the relative order of messages on different links.
 //!
-//! With independent delays each of two racing messages wins about equally often, so runs in which one side loses many
-//! races in a row are rare. But many bugs appear only in such runs. Two orders produce them: a single slow link, and
-//! random priorities that change a few times in a run (PCT: Burckhardt et al. 2010, applied to messages).
+//! With independent delays, each of two racing messages wins about equally often. So runs in which one side loses many
+//! races in a row are rare, but many bugs appear only in such runs. The directive has two ways to produce such runs: a
+//! single slow link, and random priorities that change a few times in a run. The second way applies probabilistic
+//! concurrency testing (PCT, Burckhardt et al. 2010) to messages.
 
 use super::{
     parse::{Words, node, span, unknown_word},
@@ -40,7 +41,7 @@ pub enum Order {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RankedBy {
     Links,
-    /// Each sender, on all its links.
+    /// Each sending member has one priority, which applies on all its links.
     Nodes,
 }
 
@@ -68,7 +69,7 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
             let step = match rest.pair() {
                 Some(("step", value)) => span(value)?,
                 Some((key, _)) => return Err(unknown_word("key", key, ["step"])),
-                None => return Err("step=TIME must follow: the delay between two adjacent priorities".into()),
+                None => return Err("expected step=TIME, the difference in delay between adjacent priorities".into()),
             };
             Ok(Order::Priorities { by, step })
         }

@@ -105,7 +105,7 @@ impl Reader {
             }
             unique => {
                 if let Some((_, line)) = self.seen_directives.iter().find(|(seen, _)| *seen == unique) {
-                    return Err(format!("a second \"{unique}\"; the first is in line {line}"));
+                    return Err(format!("\"{unique}\" may occur only once, and is already in line {line}"));
                 }
                 self.seen_directives.push((unique, line_number));
                 self.unique_directive(unique, &mut rest)?;
@@ -241,6 +241,7 @@ pub fn refinement(name: &str) -> Result<Refinement, String> {
     found.ok_or_else(|| unknown_word("setting", name, all.map(Refinement::name)))
 }
 
+/// The error text for an unknown `name`. It suggests the closest word in `known`, or else lists all of them.
 pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
     match closest_name(name, known.clone()) {
         Some(suggestion) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
@@ -251,6 +252,7 @@ pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<
     }
 }
 
+/// Parses `key=value` pairs, and sets the fields of `record` that they name.
 pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<(), String> {
     let mut seen: Vec<&str> = Vec::new();
     while let Some((key, value)) = rest.pair() {
@@ -285,7 +287,7 @@ pub fn seed(text: &str) -> Result<u64, String> {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => text.parse(),
     };
-    parsed.map_err(|_| format!("\"{text}\" is not a seed: a whole number below 2^64, decimal or as 0x51c3"))
+    parsed.map_err(|_| format!("\"{text}\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3"))
 }
 
 fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
@@ -308,6 +310,7 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
     Ok(Liveness::Core { nodes, within })
 }
 
+/// Parses the event of a `when` line, or of a `before` line if `before` is set.
 fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
     let who = match rest.next("a node, any or leader")? {
         "any" => NodeSelector::Any,

@@ -1,4 +1,5 @@
-//! The plan of a scenario: faults and client operations with their conditions, and overrides of random decisions.
+//! The plan of a scenario: faults and client operations, each with the condition that triggers it. Also defines the
+//! overrides of random decisions.
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
 use crate::scenario::Action;
@@ -18,8 +19,8 @@ pub enum Condition {
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
-    /// `after cX.N`: the N-th operation of client X has ended. It was answered or refused, or the client gave up.
-    /// Operations are counted from 1, in the order in which they start.
+    /// `after cX.N`: the N-th operation of client X has ended. The operation was answered or refused, or the client
+    /// gave up. Operations are counted from 1, in the order in which they start.
     After {
         client: u8,
         /// The operation's number, from 1.
@@ -75,7 +76,8 @@ impl Endpoint {
     }
 }
 
-/// A decision that the scenario sets, so that it is not drawn at random. It applies only in the safety phase.
+/// A decision that the scenario fixes, so that the simulator does not draw it at random. An override applies only in
+/// the safety phase, which is the first phase of a run, when faults are injected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Override {
     /// `set delay|drop|duplicate FROM>TO KIND ...`: sets the outcome of matching messages.
@@ -110,7 +112,7 @@ pub enum Delivery {
     /// The message takes exactly this long, even if that breaks the FIFO order of its link.
     Delay(Span),
     Drop,
-    /// The message arrives as usual. A copy arrives too, and takes this long.
+    /// The message arrives as usual. A copy arrives too, and the copy takes this long.
     Duplicate(Span),
 }
 

@@ -13,7 +13,8 @@ use std::fmt;
 const STORY_WIDTH: usize = 118;
 
 impl Scenario {
-    /// The text of the scenario, with `story` as a comment below the first line.
+    /// The text of the scenario, with a comment below the first line. `story` is the text of that comment, a
+    /// description of the scenario in prose.
     pub fn with_story(&self, story: &str) -> String {
         let text = self.to_string();
         let (header, rest) = text.split_once('\n').expect("a scenario has several lines");
@@ -73,6 +74,7 @@ impl fmt::Display for Scenario {
     }
 }
 
+/// Writes a group of settings as one line that begins with `name`. Writes nothing if all settings have their defaults.
 fn write_record<R: Record>(f: &mut fmt::Formatter<'_>, name: &str, record: &R) -> fmt::Result {
     let settings = record.settings();
     if settings.is_empty() { Ok(()) } else { writeln!(f, "{name} {}", settings.join(" ")) }

@@ -87,7 +87,7 @@ run 3s
 liveness core=n1,n2,n3,n4 within=5s
 "##;
 
-/// `CLUSTER` and `WORKLOAD` are too long to fit in the text above. They replace the placeholders of the same name.
+/// The lines `CLUSTER` and `WORKLOAD` are too long for the text above. They replace the placeholders of the same name.
 const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 index_exclusivity=on implicit_commit=on clients=3 \
     known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
     election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms explicit_commit=on \
@@ -193,8 +193,8 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
 fn malformed_lines_are_refused() {
     refused("cluster nodes=x", "line 2: nodes: \"x\" is not a whole number from 0 to 255");
     refused("cluster nodes=3 nodes=4", "line 2: nodes is set twice");
-    refused("seed -1", "line 2: \"-1\" is not a seed: a whole number below 2^64, decimal or as 0x51c3");
-    refused("seed 1\nseed 2", "line 3: a second \"seed\"; the first is in line 2");
+    refused("seed -1", "line 2: \"-1\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3");
+    refused("seed 1\nseed 2", "line 3: \"seed\" may occur only once, and is already in line 2");
     refused(
         "at 5 heal",
         "line 2: \"5\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
@@ -220,10 +220,13 @@ fn malformed_lines_are_refused() {
         "at 1ms jump n0 +2",
         "line 2: \"+2\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
-    refused("order priorities links", "line 2: step=TIME must follow: the delay between two adjacent priorities");
+    refused(
+        "order priorities links",
+        "line 2: expected step=TIME, the difference in delay between adjacent priorities",
+    );
     refused("after c0 heal", "line 2: \"c0\" is not an operation of a client, such as c0.1");
     refused("when n1 sends Prepare view=3 heal", "line 2: \"3\" is not a view, such as 3.n0, or 1:3.n0 in epoch 1");
-    refused("set sync n1 lost", "line 2: nth=K must follow the node: the number of its disk operation");
+    refused("set sync n1 lost", "line 2: expected nth=K after the node, to select its K-th disk operation");
     refused("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and occur only once");
     assert_eq!(
         "seed 1".parse::<Scenario>().unwrap_err().to_string(),
@@ -251,15 +254,25 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("cluster window=0", "line 2: window 0 is not within 1 to 4096");
     refused("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
-    refused("workload ops=9 lockers=1 alarms=on", "line 2: an alarm would make the lockers fail");
+    refused(
+        "workload ops=9 lockers=1 alarms=on",
+        "line 2: alarms cannot be combined with lockers: an alarm would make the lockers fail",
+    );
     refused(
         "workload ops=9 etcd_clients=1 random_clients=1",
         "line 2: etcd_clients cannot be combined with random_clients",
     );
-    refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
+    refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
+}
+
+#[test]
+fn impossible_plans_are_refused_at_their_line() {
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
     refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");
-    refused("at 1ms crash it power", "line 2: \"it\" is the node of a triggering event, so it needs when or before");
+    refused(
+        "at 1ms crash it power",
+        "line 2: \"it\" names the node of a triggering event, so it needs \"when\" or \"before\"",
+    );
     refused("at 3s heal", "line 2: 3s is after the end of the run, 2s");
     refused("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
     refused("at 1ms partition n0 n1 | n1 n2", "line 2: n1 is in two groups");
@@ -292,18 +305,21 @@ fn contradictory_settings_are_refused_at_their_line() {
     );
     refused(
         "at 1ms wipe n0",
-        "line 2: n0 cannot recover from a wipe, so it must not belong to the core (liveness core=...)",
+        "line 2: n0 cannot recover from a wipe, so it must not be a stable member (liveness core=...)",
     );
-    refused("disk beyond=on", "line 2: disk damage beyond what the protocol survives needs \"liveness off\"");
-    refused("at 1ms rot n0 identity index=1 bit", "line 2: the identity has no index");
+    refused(
+        "disk beyond=on",
+        "line 2: beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"",
+    );
+    refused("at 1ms rot n0 identity index=1 bit", "line 2: an identity file has no index");
     refused("at 1ms skew n0 200000", "line 2: a clock's rate error 200000 exceeds 100000 ppm");
     refused(
         "liveness core=n0",
-        "line 2: the core {n0} lacks a phase 1 or a phase 2 quorum, so it cannot commit anything",
+        "line 2: the stable members {n0} (liveness core=...) must contain a phase 1 and a phase 2 quorum",
     );
     refused("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
     refused("run 2h", "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns");
-    refused("run 9999s", "line 2: 9999s is longer than the longest time of a scenario, 3600s");
+    refused("run 9999s", "line 2: 9999s exceeds the maximum for a time in a scenario, 3600s");
 }
 
 #[test]

@@ -41,14 +41,15 @@ impl Draft {
         Size { lines: self.lines.len(), words, characters: self.lines.iter().map(String::len).sum() }
     }
 
-    /// The positions of lines that may be removed: all except the header, the seed and the length of the run.
+    /// The positions of lines that may be removed: all except the header, the `seed` line, and the `run` line, which
+    /// gives the length of the run.
     pub(crate) fn removable_lines(&self) -> Vec<usize> {
         let is_removable =
             |position: &usize| !["seed ", "run "].iter().any(|name| self.lines[*position].starts_with(name));
         (HEADER_LINES..self.lines.len()).filter(is_removable).collect()
     }
 
-    /// The positions of lines with settings, which precede the plan.
+    /// The positions of the lines with settings. These lines precede the plan of faults and operations.
     pub(super) fn setting_lines(&self) -> Vec<usize> {
         let directives =
             ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
@@ -118,7 +119,8 @@ impl Draft {
     }
 
     /// A copy without the member or client that has the number `removed`. `kind` is `n` for a member, `c` for a client.
-    /// Those with higher numbers are renumbered, and lines and words that refer to the removed one are dropped.
+    /// Members or clients with higher numbers are renumbered. Any line or word that refers to the removed member or
+    /// client is dropped.
     pub(super) fn without_endpoint(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEADER_LINES => Some(line.clone()),
@@ -133,13 +135,14 @@ fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> 
     for word in line.split(' ') {
         match renumbered(word, kind, removed) {
             Some(word) => words.push(word),
-            // Lists keep their other entries.
+            // The word names the removed member or client. If the mention is in a list, only that entry is dropped.
             None if word.starts_with("core=") => {
                 let rest = word["core=".len()..].split(',').filter_map(|name| renumbered(name, kind, removed));
                 words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
             }
             None if line.contains(" partition ") || line.starts_with("clocks ") => {}
-            // Lists of links keep their other entries too. Any other mention, as in a trigger, drops the whole line.
+            // A list of links also loses only that entry. Any other mention, such as one in the condition of a `when`
+            // line, drops the whole line.
             None if word.contains('>') && is_link_list(line) => {}
             None => return None,
         }
@@ -151,12 +154,12 @@ fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> 
     (!has_empty_group && !has_no_links && words.len() > 1).then_some(text)
 }
 
-/// Whether a line cuts or clogs a list of links.
+/// Whether a line has the fault `cut` or `clog`. Both take a list of links.
 fn is_link_list(line: &str) -> bool {
     line.contains(" cut ") || line.contains(" clog ")
 }
 
-/// Renumbers the members or clients that a word names; `None` if it names the removed one.
+/// Renumbers the members or clients that a word names; `None` if the word names the removed member or client.
 fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     let mut text = String::new();
     let mut rest = word;
@@ -178,8 +181,8 @@ fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     Some(text)
 }
 
-/// Simpler values for a word, simplest first: a range becomes a single value, a time or a number loses digits.
-pub(super) fn rounder_values(word: &str) -> Vec<String> {
+/// Simpler values for a word, simplest first: a range becomes a single value, and a time or a number is rounded down.
+pub(super) fn simpler_values(word: &str) -> Vec<String> {
     let (key, value) = word.split_once('=').map_or(("", word), |(key, value)| (key, value));
     let prefix = if key.is_empty() { String::new() } else { format!("{key}=") };
     let mut found = Vec::new();
@@ -276,12 +279,12 @@ mod tests {
 
     #[test]
     fn values_are_rounded() {
-        assert_eq!(rounder_values("1334900us"), ["1s", "1300ms"]);
-        assert_eq!(rounder_values("drop=6113"), ["drop=6000", "drop=6100"]);
-        assert_eq!(rounder_values("delay=2ms..9ms"), ["delay=2ms", "delay=9ms"]);
-        assert_eq!(rounder_values("in=16us"), ["in=10us"]);
+        assert_eq!(simpler_values("1334900us"), ["1s", "1300ms"]);
+        assert_eq!(simpler_values("drop=6113"), ["drop=6000", "drop=6100"]);
+        assert_eq!(simpler_values("delay=2ms..9ms"), ["delay=2ms", "delay=9ms"]);
+        assert_eq!(simpler_values("in=16us"), ["in=10us"]);
         assert!(
-            rounder_values("nth=4").is_empty() && rounder_values("n1").is_empty() && rounder_values("1s").is_empty()
+            simpler_values("nth=4").is_empty() && simpler_values("n1").is_empty() && simpler_values("1s").is_empty()
         );
     }
 }

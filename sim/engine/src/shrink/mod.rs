@@ -34,7 +34,7 @@ const RUN_COST_EVENTS: u64 = 200;
 pub trait Runner {
     /// Runs a scenario. A panic becomes a violation.
     fn run(&mut self, scenario: &Scenario) -> Outcome;
-    /// The protocol events of a run in order.
+    /// The protocol events of a run in order. Each is a moment at which a plan line could be triggered.
     fn moments(&mut self, scenario: &Scenario) -> Vec<Moment>;
     /// All events of a run as text.
     fn trace(&mut self, scenario: &Scenario) -> Vec<String>;
@@ -102,7 +102,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     })
 }
 
-/// A draft that fails in the same way as the original, with the outcome of its run.
+/// A draft (the text of a candidate scenario) that fails in the same way as the original, with the outcome of its run.
 #[derive(Clone)]
 struct FailingDraft {
     draft: Draft,

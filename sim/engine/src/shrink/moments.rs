@@ -1,4 +1,5 @@
-//! Replaces times in a plan by the protocol events that happened just before them.
+//! Rewrites a line of a scenario's plan that runs at a fixed time, so that a protocol event just before that time
+//! triggers the line instead. A [`Moment`] is one such event, as recorded in a run.
 
 use crate::{
     scenario::{Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger},
@@ -8,8 +9,8 @@ use iosdb_core::Span;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
-/// The largest `nth` for a trigger without filters. If `nth` would be larger, the trigger gets filters for index and
-/// peer, because a small `nth` is easier to read.
+/// A trigger waits for the `nth` matching event. If `nth` would exceed this limit, the trigger also filters by index
+/// and peer. That makes `nth` smaller, and the scenario easier to read.
 const NTH_MAX: u32 = 3;
 
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
@@ -48,8 +49,8 @@ fn is_distinctive(moment: &Moment) -> bool {
     }
 }
 
-/// A trigger for the event `moment`, one of `moments`. The trigger waits for the nth event of that kind or, if n is
-/// large, for the nth one with the same index and peer.
+/// A trigger that fires at `moment`, which must be one of `moments`. The trigger counts the events of the same kind. If
+/// that count would exceed [`NTH_MAX`], the trigger counts only those that also have the same index and peer.
 fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
     let event = &moment.event;
     let unfiltered = Trigger {

@@ -1,13 +1,13 @@
-//! The shrinking passes, the most effective first.
+//! The passes that shrink a failing scenario. The most effective passes run first.
 //!
 //! 1. End the run at the failure, and remove scenario lines that never took effect.
-//! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failing scenario found at
-//!    random is often smaller than the result of careful reduction.
+//! 2. Generate new tiny runs from other seeds, each with only a few members, clients and operations. A failing
+//!    scenario found at random is often smaller than the result of careful reduction.
 //! 3. Repeat until nothing improves: remove lines, members, clients and operations, and reset settings to their
 //!    defaults.
 //! 4. Make numbers rounder, and replace each fixed time by a protocol event that happens just before it.
 
-use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::rounder_values, moments};
+use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::simpler_values, moments};
 use crate::{
     generator::{Profile, generate},
     oracle::Oracle,
@@ -62,7 +62,7 @@ impl Shrinker<'_> {
             return;
         }
         // This oracle decides only at the end of a run, but a shorter run may violate it too. The time limit of the
-        // liveness phase stays unchanged, because with too short a limit every run would fail.
+        // liveness phase stays unchanged, because every run would fail if the limit were too short.
         for eighths in [1, 2, 4, 6] {
             let mut scenario = self.best.scenario.clone();
             let run = Span(round_up(scenario.run.0 * eighths / 8));
@@ -106,7 +106,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Delta debugging over whole lines: halves, quarters, single lines.
+    /// Removes whole lines by delta debugging: first half of the lines at a time, then a quarter, down to single lines.
     fn drop_lines(&mut self) {
         let mut chunk_size = self.best.draft.removable_lines().len().div_ceil(2);
         while chunk_size > 0 {
@@ -216,7 +216,7 @@ impl Shrinker<'_> {
             for word in 0..self.best.draft.words(line).len() {
                 let line_count = self.best.draft.line_count();
                 let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
-                for new in rounder_values(&value) {
+                for new in simpler_values(&value) {
                     if self.attempt(&self.best.draft.with_word(line, word, &new)) {
                         break;
                     }
@@ -228,7 +228,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Replaces times by protocol events, because a fixed time may miss its moment after a change to the code.
+    /// Replaces times by protocol events, because after a change to the code, a fixed time may no longer hit the state
+    /// that causes the failure.
     fn replace_times_with_events(&mut self) {
         for position in 0..self.best.scenario.plan.len() {
             if self.remaining_budget == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
@@ -255,7 +256,8 @@ impl Shrinker<'_> {
     }
 }
 
-/// Ends the safety phase at the time `run`, and removes the lines that are due later.
+/// Ends the safety phase, which is the part of the run before the liveness phase, at the time `run`, and removes the
+/// plan lines that are due later.
 fn end_at(scenario: &mut Scenario, run: Span) {
     scenario.run = run;
     scenario.plan.retain(|line| !matches!(line.condition, Condition::At(time) if time.0 > run.0));
@@ -296,7 +298,7 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
-        // `calls` and `lease_calls` of etcd clients need the whole history.
+        // The etcd workloads `calls` and `lease_calls` need a store that keeps its whole history.
         if !scenario.cluster.keeps_whole_history() {
             (scenario.workload.etcd.calls, scenario.workload.etcd.lease_calls) = (0, 0);
         }

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// A fake world whose violation is computed by the given function.
+/// A fake simulator. Instead of running a scenario, it asks the given function which violation to report, if any.
 struct FakeRunner(fn(&Scenario) -> Option<Violation>);
 
 impl Runner for FakeRunner {

@@ -36,7 +36,7 @@ const SAMPLED_REQUESTS: u32 = 1000;
 pub struct Exploration {
     /// The number of states visited.
     pub states: u64,
-    /// The number of states that were not expanded. Zero means that the search is complete.
+    /// The number of states whose successors were not explored. Zero means that the search is complete.
     pub unexpanded_states: u64,
     pub counterexample: Option<Counterexample>,
 }
@@ -94,7 +94,7 @@ impl Simulation {
         Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
     }
 
-    /// Runs the scenarios of these seeds on all processors. Of the runs that violate a property, returns the one with
+    /// Runs the scenarios of these seeds on all CPU cores. Of the runs that violate a property, returns the one with
     /// the lowest seed.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
@@ -110,7 +110,7 @@ impl Simulation {
         Runner::run(&mut self.world(), scenario)
     }
 
-    /// Finds the smallest scenario that fails in the same way. Returns `None` if this one does not fail.
+    /// Finds the smallest scenario that fails in the same way. Returns `None` if `scenario` does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
         shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())
     }

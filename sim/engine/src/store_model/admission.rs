@@ -1,8 +1,9 @@
 //! The writes that a member must refuse before it proposes them, because of an alarm or the quota.
 //!
-//! A store above its quota still admits leases and short leased keys; they use a *reserve* of space for locks. The
-//! store also admits writes that add only a few bytes, until its size reaches a ceiling. A simulated store with a quota
-//! is far smaller than both the reserve and the ceiling, so the model assumes that neither limit is reached.
+//! A store above its quota still admits new leases, and small entries that have a lease. These use a *reserve*: extra
+//! space that keeps locks working. The store also admits writes that add only a few bytes, until its size reaches a
+//! hard ceiling above the quota. A simulated store with a quota is far smaller than both the reserve and the ceiling,
+//! so the model assumes that neither limit is reached.
 
 use super::{Entry, State, StoreModel, execution::Execution};
 use iosdb_core::{

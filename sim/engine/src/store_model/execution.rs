@@ -25,7 +25,8 @@ pub(super) struct Execution<'a> {
     pub before: &'a State,
     pub state: State,
     pub changes: Vec<Change>,
-    /// The lease id derived from the request's position in the log; `None` for a read, which has no position.
+    /// The first id to try for a lease that the request grants without naming an id. It is derived from the request's
+    /// position in the log, so it is `None` for a read.
     pub first_lease_id: Option<u64>,
     pub index: Index,
     /// The owner of the leases that the request grants.
@@ -34,10 +35,10 @@ pub(super) struct Execution<'a> {
     /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
     /// Set by `AllowLarge`: the number of additional keys that the request may visit.
-    large_visits: Option<usize>,
+    extra_visits: Option<usize>,
     deletion_bytes: usize,
-    /// Whether this read request has already run a range that only counts keys. Only the first such range may count
-    /// the keys of an interval without visiting them.
+    /// Whether this read request has already run a count-only range. Only the first count-only range may count the
+    /// keys of an interval without visiting them.
     pub has_counted: bool,
     reply_bytes: usize,
     visited_keys: usize,
@@ -55,7 +56,7 @@ impl<'a> Execution<'a> {
             user: None,
             operation_count: 0,
             may_rewrite: false,
-            large_visits: None,
+            extra_visits: None,
             deletion_bytes: 0,
             has_counted: false,
             reply_bytes: 0,
@@ -130,7 +131,7 @@ impl<'a> Execution<'a> {
             Operation::Backup(_) => unreachable!("only drills send backup operations, and drills do not use the model"),
             Operation::AllowRewrites => self.may_rewrite = true,
             Operation::AllowLarge => {
-                _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
+                _ = self.extra_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
             }
             Operation::Auth(request) => {
                 let reply = Rc::make_mut(&mut self.state.users).execute(request, self.index, self.state.log_time);
@@ -150,14 +151,14 @@ impl<'a> Execution<'a> {
 
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        let visits_max = self.model.limits.request_keys + self.large_visits.unwrap_or(0);
-        let name = if self.large_visits.is_some() { "key_passes" } else { "request_keys" };
+        let visits_max = self.model.limits.request_keys + self.extra_visits.unwrap_or(0);
+        let name = if self.extra_visits.is_some() { "key_passes" } else { "request_keys" };
         spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach(name))
     }
 
     /// Fails if `bytes`, the total size of some deletion events, exceeds the limit. `AllowLarge` lifts that limit.
     fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
-        let is_too_large = self.large_visits.is_none() && bytes > self.model.limits.deletion_bytes;
+        let is_too_large = self.extra_visits.is_none() && bytes > self.model.limits.deletion_bytes;
         if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }
     }
 
@@ -262,7 +263,7 @@ impl<'a> Execution<'a> {
 
     // ---- Leases.
 
-    /// An expired lease counts as not found, even if no batch has removed it yet.
+    /// Looks up a lease. An expired lease counts as not found, even if no batch has removed it yet.
     pub fn lease(&self, id: LeaseId) -> Result<Lease, ExecutionError> {
         self.state
             .leases

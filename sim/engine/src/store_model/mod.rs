@@ -30,7 +30,8 @@ use std::{
     rc::Rc,
 };
 
-/// The fixed size of one change in the history, in bytes. The lengths of its key and of the replaced value are added.
+/// The fixed overhead of one change in the history, in bytes. A change's size is this overhead plus the lengths of its
+/// key and of the replaced value.
 const CHANGE_BYTES: u64 = 160;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,7 +69,7 @@ pub struct State {
     /// The oldest revision that can be read and watched.
     pub oldest: Revision,
     log_time: Time,
-    /// The stamp for the next change.
+    /// The stamp (time of day and author) for the next change.
     stamp: ModelStamp,
     /// The first time of day that the store learned, and the store's revision at that moment.
     first_time: (UnixTime, Revision),
@@ -94,7 +95,7 @@ pub struct StoreModel {
     changes: Vec<Change>,
     /// The stamp of each revision that changed a key.
     stamps: BTreeMap<Revision, ModelStamp>,
-    /// The encoding of every author seen so far. None is ever removed.
+    /// The encoding of every author seen so far. Authors are never removed.
     authors: Vec<Vec<u8>>,
     /// The revision and the size in bytes of each change that is not compacted.
     history: VecDeque<(Revision, u64)>,
@@ -166,7 +167,7 @@ impl State {
             ));
         }
         if store.auth_status() != self.users.status {
-            return Some(format!("its users are at {:?}, not {:?}", store.auth_status(), self.users.status));
+            return Some(format!("its auth status is {:?}, not {:?}", store.auth_status(), self.users.status));
         }
         let expected = || self.entries.0.iter().map(|entry| entry.pair());
         let text = |pairs: Vec<Pair<'_>>| format!("{pairs:?}");
@@ -198,7 +199,8 @@ impl StoreModel {
         }
     }
 
-    /// Records that a limit is reached. Returns the error to report if the request cannot give a partial result.
+    /// Records that a limit is reached. Returns the error for that limit, which the caller ignores if it can give a
+    /// partial result.
     fn reach(&self, limit: &'static str) -> ExecutionError {
         self.reached_limits.borrow_mut().insert(limit);
         ExecutionError::TooLarge
@@ -268,8 +270,9 @@ impl StoreModel {
         Execution::new(self, state).answer(request).0
     }
 
-    /// The alternative reply that is also valid if a range read continues an earlier page at a compacted revision. The
-    /// member may have freed the history of that revision, and then answers as if the range had no continuation.
+    /// Returns a second valid reply for a range read that continues an earlier page at a compacted revision, and `None`
+    /// for any other request. The member may have freed the history of that revision, and then answers as if the range
+    /// had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
         let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
         let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);

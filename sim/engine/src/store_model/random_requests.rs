@@ -1,8 +1,8 @@
 //! Random requests with every operation, condition and option of the store, all on the same few keys and leases.
 //!
-//! Revisions, versions and values are drawn near those of the model's current state, because mistakes hide at the
-//! boundaries. The requests may read any key, but change only keys that begin with `~`. These keys sort after those of
-//! all other workloads, so a deletion without an upper bound is harmless too.
+//! Revisions, versions and values are drawn near those of the model's current state, because bugs are most likely at
+//! such boundaries. The requests may read any key, but change only keys that begin with `~`. These keys sort after the
+//! keys of all other workloads, so even a deletion without an upper bound cannot affect another workload.
 
 use super::State;
 use crate::subject::Random;
@@ -19,12 +19,14 @@ use iosdb_store::{
 /// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
 const KEYS: [&[u8]; 6] = [b"~", b"~a", b"~a\0", b"~b", b"~b/a/key/of/more/than/thirty/two/bytes", b"~\xff"];
 const SEQUENTIAL_PREFIX: &[u8] = b"~a/";
-/// The last value is longer than `SLACK_BYTES`, the growth that a store above its quota still admits.
+/// The last value is longer than `SLACK_BYTES`: a store that is above its quota still admits writes that add at most
+/// that many bytes.
 const VALUES: [&[u8]; 8] = [b"", b"0", b"1", b"2", b"-7", b"9223372036854775807", b"text", &[b'v'; 70]];
 /// The lease ids that clients choose. As a signed number, the last one is negative.
 const LEASES: [LeaseId; 3] = [LeaseId(1 << 59), LeaseId((1 << 59) + 1), LeaseId(u64::MAX - (1 << 59))];
 /// The longest time to live of a lease.
 const TTL_MAX_MS: u64 = 1000;
+/// How deeply `If` operations may be nested.
 const DEPTH_MAX: u32 = 2;
 
 /// Whether this is one of the keys that only random requests change.
@@ -39,8 +41,8 @@ pub fn random_key(number: u64) -> &'static [u8] {
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
-    /// The last lease granted to this client. Of the lease ids that the store has assigned, requests use only this one,
-    /// because the others may belong to other clients.
+    /// The last lease granted to this client. Requests use only this lease and those in `LEASES`, because any other
+    /// lease may belong to another client.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
     /// Whether all leases get the same time to live and are refreshed together, so that they expire in one batch.
@@ -59,8 +61,9 @@ impl RandomRequests<'_> {
         }
     }
 
-    /// A request whose rights depend on one operation, which may be at any depth and in either branch. In a longer
-    /// request, the denial of one operation could hide a missing check of the rights for another operation.
+    /// A request in which only one operation needs permissions. That operation may be nested in `If` operations, at any
+    /// depth and in either branch. In a longer request, the denial of one operation could hide a missing permission
+    /// check for another operation.
     pub fn single_operation(&mut self) -> Vec<u8> {
         let leases: Vec<LeaseId> = LEASES.into_iter().filter(|lease| self.state.leases.contains_key(lease)).collect();
         match self.random.below(6) {
@@ -80,14 +83,15 @@ impl RandomRequests<'_> {
         request
     }
 
-    /// A read of the history, by keys or by time.
+    /// A read of the history: either the changes of some keys, or the revision that was current at some time.
     pub fn history_request(&mut self) -> Vec<u8> {
         if self.one_in(3) {
             let age_max = *self.random.pick(&[2, 50, 2000]);
             let time = self.state.stamp.time - Span::millis(self.random.below(age_max));
             return encode_list(&[Operation::RevisionAt { time }]);
         }
-        // The cursor counts changes. The cluster has made about one change per revision since its start.
+        // The cursor counts changes, and the cluster has made about one change per revision since its start.
+        // The remainder leaves out the jump that the revision makes at a simulated restore.
         let cursor = 1 + self.random.below(2 * (self.state.revision.0 % RESTORE_GAP) + 1);
         encode_list(&[Operation::Changes(ChangeQuery {
             keys: self.keys(),
@@ -215,7 +219,7 @@ impl RandomRequests<'_> {
         Compare { keys, relation, target: *self.random.pick(&targets) }
     }
 
-    /// The metadata of a random existing key within `keys`. If `keys` is `None`, within all keys that begin with `~`.
+    /// The metadata of a random existing key within `keys`. `None` stands for all keys that begin with `~`.
     fn metadata(&mut self, keys: Option<Keys<'_>>) -> Metadata {
         match self.state.entries.within(keys.unwrap_or(Keys::From(KEYS[0]))) {
             [] => Metadata::default(),
@@ -246,7 +250,7 @@ impl RandomRequests<'_> {
         if self.one_in(2) { u32::MAX } else { self.random.below(4) as u32 }
     }
 
-    /// A revision near the current one or near the oldest one, or between them.
+    /// A revision that is near the current revision, near the oldest retained revision, or anywhere between the two.
     fn revision(&mut self) -> Revision {
         let (oldest, current) = (self.state.oldest.0, self.state.revision.0);
         Revision(match self.random.below(8) {

@@ -1,4 +1,4 @@
-//! The meaning of ranges and conditions.
+//! How the model evaluates range reads and the conditions of transactions.
 
 use super::{
     Entries, Entry,
@@ -47,7 +47,8 @@ impl Execution<'_> {
         }
         let is_plain_count = range == Range { at, continuation, part: Part::Count, ..Range::new(keys) };
         let is_first_count = is_plain_count && self.is_read() && !std::mem::replace(&mut self.has_counted, true);
-        // The store knows its total number of keys. So a count of all keys visits none, and has no continuation key.
+        // The store knows its total number of keys. So counting all keys visits no key, and the reply has no
+        // continuation key.
         if range == (Range { at, limit, continuation, part: Part::Count, ..Range::new(Keys::ALL) })
             && !self.has_changed_since(at)
         {
@@ -125,7 +126,7 @@ impl Execution<'_> {
     }
 
     /// The entries that a read sees. A read of the current state (`at` is 0) sees the changes of its own request; a
-    /// read at a given revision does not. A read at a revision that continues an earlier page also sees the first
+    /// read at a given revision does not. If the read continues an earlier page, it also sees the first
     /// `seen_changes` changes of the revision after `at`.
     fn entries_at(&self, at: Revision, seen_changes: u64) -> Entries {
         if at == Revision(0) {
@@ -154,8 +155,9 @@ impl Execution<'_> {
         at != Revision(0) && (!self.changes.is_empty() || self.model.copy_at(self.state.revision).0 > at)
     }
 
-    /// The keys within `keys` that count against the work limits of a read: those that exist now and, for a read of an
-    /// earlier state, also those in the history. So the result includes every such key that existed at `at`.
+    /// The keys within `keys` that a read visits. Each counts against the work limits. Every read visits the keys that
+    /// exist now. A read of an earlier state also visits the keys in the history. So the result includes every key
+    /// within `keys` that existed at `at`.
     fn visited_keys(&self, keys: Keys<'_>, at: Revision, seen_changes: u64) -> Vec<VisitedKey> {
         let entries = self.entries_at(at, seen_changes);
         let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));

@@ -55,8 +55,8 @@ impl Execution<'_> {
             self.model.changes_in(first, self.state.revision.next()).chunk_by(|a, b| a.revision == b.revision)
         {
             for (offset, change) in changes.iter().enumerate() {
-                let rewritten = changes[..offset].iter().rfind(|earlier| earlier.after.key == change.after.key);
-                let replaced = rewritten.map(|earlier| &earlier.after).or(change.before.as_ref());
+                let earlier_change = changes[..offset].iter().rfind(|earlier| earlier.after.key == change.after.key);
+                let replaced = earlier_change.map(|earlier| &earlier.after).or(change.before.as_ref());
                 let cursor = [change.revision.0, offset as u64].map(u64::to_le_bytes).concat();
                 items.push(Item {
                     key: &change.after.key,
@@ -69,7 +69,8 @@ impl Execution<'_> {
     }
 }
 
-/// The name of the row in which `key` is counted, and whether that name is a prefix.
+/// The name of the row in which `key` is counted, and whether that name is a prefix. `None` if the query does not
+/// select `key`.
 fn row_of<'k>(key: &'k [u8], SizeQuery { prefix, measure, .. }: SizeQuery<'_>) -> Option<(&'k [u8], bool)> {
     key.strip_prefix(prefix)?;
     let prefixes = (prefix.len()..=key.len()).map(|length| &key[..length]);

@@ -1,5 +1,5 @@
-//! The times and authors of changes, and the reads of the history. To find out which authors are still in use, the
-//! model searches its whole state instead of counting references.
+//! Models the *stamp* of each change (its time of day and its author), and the operations that read the history. To
+//! find out which authors are still in use, the model searches its whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
 use iosdb_core::{Revision, UnixTime};
@@ -32,7 +32,7 @@ impl StoreModel {
     /// Sets the author of the next request.
     pub fn set_author(&mut self, author: Author<'_>) {
         if self.state.stamp.time.is_known() {
-            let encoded = encode_list(&[self.within_limit(author)]);
+            let encoded = encode_list(&[self.recorded_form(author)]);
             self.state.stamp.author = self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
                 self.authors.push(encoded);
                 self.authors.len() - 1
@@ -42,14 +42,15 @@ impl StoreModel {
 
     /// The form in which the store records this author: in full, shortened, or as unknown. The form depends on how
     /// close the store is to its limit on the number of authors.
-    fn within_limit<'a>(&self, author: Author<'a>) -> Author<'a> {
+    fn recorded_form<'a>(&self, author: Author<'a>) -> Author<'a> {
         let is_client = |author: &Author<'_>| matches!(author, Author::Client { .. });
-        let (state, detailed_max) = (&self.state, self.limits.authors * 3 / 4);
-        if !is_client(&author) || 2 * self.authors.len() < detailed_max {
+        let (state, full_authors_max) = (&self.state, self.limits.authors * 3 / 4);
+        if !is_client(&author) || 2 * self.authors.len() < full_authors_max {
             return author;
         }
-        let changed = self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
-        let stamps = state.entries.0.iter().chain(changed).map(|entry| self.stamps[&entry.metadata.modified]);
+        let history_entries =
+            self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
+        let stamps = state.entries.0.iter().chain(history_entries).map(|entry| self.stamps[&entry.metadata.modified]);
         let used_indexes: BTreeSet<usize> =
             stamps.chain(state.leases.values().map(|it| it.stamp)).map(|it| it.author).collect();
         let authors_in_use: Vec<Author<'_>> =
@@ -57,7 +58,7 @@ impl StoreModel {
         let short_author = shortened(author);
         if authors_in_use.contains(&author)
             || authors_in_use.len() + authors_in_use.iter().filter(|other| shortened(**other) == short_author).count()
-                < detailed_max
+                < full_authors_max
         {
             return author;
         }
@@ -78,6 +79,7 @@ impl StoreModel {
         Stamp { time, author: self.author(author) }
     }
 
+    /// The changes that have not been compacted.
     pub(super) fn retained(&self, state: &State) -> &[Change] {
         self.changes_in(state.oldest, state.revision.next())
     }
@@ -92,13 +94,13 @@ impl StoreModel {
 
     pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
         let time_of = |change: &Change| self.stamps[&change.revision].time;
-        let oldest = match state.first_time {
+        let oldest_time = match state.first_time {
             (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.stamp.time, time_of),
             (_, Revision(1)) => UnixTime::UNKNOWN,
             (time, _) => time,
         };
-        if time < oldest || !state.stamp.time.is_known() && state.revision > Revision(1) {
-            return Err(ExecutionError::TimeTooOld(oldest));
+        if time < oldest_time || !state.stamp.time.is_known() && state.revision > Revision(1) {
+            return Err(ExecutionError::TimeTooOld(oldest_time));
         }
         // The model searches the compacted changes too. So if a compaction makes the store's answer wrong, the two
         // answers differ.
@@ -111,29 +113,29 @@ impl StoreModel {
     pub(super) fn change_page(&self, state: &State, query: ChangeQuery<'_>) -> Outcome {
         let ChangeQuery { keys, first, last, newest_first, cursor, limit, .. } = query;
         let all = (1_u64..).zip(self.changes_in(Revision(0), state.revision.next()));
-        let (compacted, mut visited): (Vec<_>, Vec<_>) = all.partition(|(_, change)| change.revision < state.oldest);
-        let has_gap = cursor.filter(|_| !newest_first).map(|cursor| cursor <= compacted.len() as u64);
-        if has_gap.unwrap_or(first > Revision(0) && first < state.oldest) {
+        let (compacted, mut candidates): (Vec<_>, Vec<_>) = all.partition(|(_, change)| change.revision < state.oldest);
+        let is_cursor_compacted = cursor.filter(|_| !newest_first).map(|cursor| cursor <= compacted.len() as u64);
+        if is_cursor_compacted.unwrap_or(first > Revision(0) && first < state.oldest) {
             return Err(ExecutionError::Compacted(state.oldest));
         }
         if let (Keys::One(key), true) = (keys, newest_first) {
-            visited.retain(|(_, change)| change.after.key == key);
+            candidates.retain(|(_, change)| change.after.key == key);
             let last_compacted = compacted.iter().rfind(|(_, change)| change.after.key == key);
-            visited.splice(..0, last_compacted.filter(|(_, change)| !change.deleted).copied());
+            candidates.splice(..0, last_compacted.filter(|(_, change)| !change.deleted).copied());
         }
         let is_unread = |number: u64| cursor.is_none_or(|cursor| (number < cursor) == newest_first);
-        visited.retain(|(number, change)| is_unread(*number) && (first..=last).contains(&change.revision));
+        candidates.retain(|(number, change)| is_unread(*number) && (first..=last).contains(&change.revision));
         if newest_first {
-            visited.reverse();
+            candidates.reverse();
         }
         let (mut bytes, mut count, mut cursor) = (Vec::new(), 0, None);
-        for (visits, (number, change)) in visited.into_iter().enumerate() {
+        for (visits, (number, change)) in candidates.into_iter().enumerate() {
             let encoded = keys.contains(&change.after.key).then(|| self.encode_change(state, query, change));
             let is_full = |next_change: &Vec<u8>| {
                 count == limit || count > 0 && bytes.len() + next_change.len() > self.limits.reply_bytes
             };
-            let is_exhausted = visits == 10 * self.limits.scanned_changes && change.revision >= state.oldest;
-            if is_exhausted || encoded.as_ref().is_some_and(is_full) {
+            let is_at_scan_limit = visits == 10 * self.limits.scanned_changes && change.revision >= state.oldest;
+            if is_at_scan_limit || encoded.as_ref().is_some_and(is_full) {
                 cursor = Some(number.max(compacted.len() as u64) + u64::from(newest_first));
                 break;
             }

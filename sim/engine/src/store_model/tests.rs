@@ -1,4 +1,5 @@
-//! Compares one store with the model, without a cluster. That runs far more requests per second than a sweep does.
+//! Compares one real store with the simulator's model of the store, without a cluster. These tests run far more
+//! requests per second than simulated clusters can.
 
 use super::*;
 use crate::{choice::Chooser, subject::Random};
@@ -43,7 +44,7 @@ impl Comparison {
     }
 
     /// Runs a request on the store and on the model, and compares their replies, events and states. A read-only request
-    /// runs twice: as a read, and then as a write.
+    /// runs twice: first as a query, and then as a command in a batch, as a write would.
     fn run(&mut self, request: &[u8]) {
         let operations = List::<Operation<'_>>::new(request);
         self.batches += 1;

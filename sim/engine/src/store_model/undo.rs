@@ -64,13 +64,14 @@ impl Execution<'_> {
     }
 
     pub fn describe_leases(&mut self, LeaseQuery { locks, from }: LeaseQuery<'_>) -> Vec<u8> {
-        let (model, state, mut visits) = (self.model, self.before, Vec::new());
+        // `candidates` gets every row that an unlimited query would visit. The second loop cuts one page from them.
+        let (model, state, mut candidates) = (self.model, self.before, Vec::new());
         for (&lease, details) in state.leases.range(from.lease..) {
             let is_selected = |key| (lease, key) >= (from.lease, from.key) && locks.unwrap_or(Keys::ALL).contains(key);
             let selected = state.entries.attached_to(lease).filter(|entry| is_selected(&entry.key[..]));
             let mut pairs: Vec<_> = selected.map(|entry| Some(entry.pair())).collect();
             pairs.resize(if locks.is_some() { pairs.len().max(1) } else { 1 }, None);
-            visits.extend(pairs.into_iter().map(|pair| LeaseRow {
+            candidates.extend(pairs.into_iter().map(|pair| LeaseRow {
                 lease,
                 ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
                 left: self.lease(lease).map_or(Span::ZERO, |it| it.end.since(state.log_time)),
@@ -81,7 +82,7 @@ impl Execution<'_> {
             }));
         }
         let (mut rows, mut next) = (Vec::new(), None);
-        for (visited, row) in visits.into_iter().enumerate() {
+        for (visited, row) in candidates.into_iter().enumerate() {
             let (lease, key) = (row.lease, row.pair.map(|pair| pair.key).unwrap_or_default());
             let encoded = if locks.is_none() || claim_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
             if visited == model.limits.range_keys || self.spend_reply_bytes(encoded.len()).is_err() {

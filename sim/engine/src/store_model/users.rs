@@ -23,8 +23,10 @@ pub struct Users {
 
 #[derive(Clone, Debug)]
 pub struct User {
-    /// The auth revisions at which the user was added (`id`) and the password was set (`version`).
+    /// The auth revision at which the user was added. The auth revision counts the changes of users, roles and
+    /// permissions, and each time that authentication is turned on or off.
     id: u64,
+    /// The auth revision at which the password was last set.
     pub version: u64,
     pub password: Option<String>,
     pub roles: BTreeSet<String>,
@@ -33,8 +35,10 @@ pub struct User {
 #[derive(Clone, Debug)]
 struct Token {
     user: String,
+    /// The user's `version` when the token was issued. So a new password invalidates the token.
     version: u64,
     issued_at: Index,
+    /// When the token expires.
     end: Time,
 }
 
@@ -43,7 +47,8 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
 }
 
 impl Users {
-    /// Executes a request of the batch at `index`. The simulated administrator never revokes anything from `root`.
+    /// Executes a request of the batch at `index`. The model omits the rules that protect `root`, because the
+    /// simulated administrator never revokes anything from `root`.
     pub(super) fn execute(
         &mut self,
         request: AuthRequest<'_>,
@@ -155,7 +160,7 @@ impl Users {
         token.end > now && self.users.get(&token.user).is_some_and(|user| user.version == token.version)
     }
 
-    /// The user of a caller. `None` for a member, and for everybody while authentication is off.
+    /// The user of a caller. `None` if the caller is a member of the cluster, or if authentication is off.
     fn identify(&self, caller: CallerRef<'_>) -> Result<Option<&User>, Denial> {
         match caller.principal() {
             _ if !self.status.is_enabled => Ok(None),
@@ -256,8 +261,8 @@ impl Rights<'_> {
         }
     }
 
-    /// Whether the permissions cover `keys`. An uncovered range can begin only at the start of `keys` or at the end of
-    /// a permission, so only those points are checked.
+    /// Whether the user's permissions grant the `wanted` access to all of `keys`. An uncovered range can begin only at
+    /// the start of `keys` or at the end of a permission's key range, so only those points are checked.
     fn cover(&self, keys: Keys<'_>, wanted: Allow) -> bool {
         if wanted == Allow::ReadWrite {
             return self.cover(keys, Allow::Read) && self.cover(keys, Allow::Write);

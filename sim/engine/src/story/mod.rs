@@ -2,14 +2,15 @@
 //!
 //! To find out whether a line of the scenario mattered, the scenario is run without that line. The line mattered if the
 //! run then no longer fails in the same way. The account of what happened leaves out routine events, such as
-//! heartbeats, syncs and single acceptances. It summarizes the time between two notable events; see [`narrator`].
+//! heartbeats, syncs and single acceptances. The time between two notable events is only summarized; see [`narrator`].
 
 mod narrator;
 
 use crate::{guard::run_catching_panics, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
 use narrator::Narrator;
 
-/// A scenario is tested line by line only if it has at most this many removable lines. Shrink longer ones first.
+/// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
+/// first.
 const TRIED_LINES_MAX: usize = 64;
 
 /// The explanation of a run.
@@ -64,7 +65,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     };
     let needed: Vec<usize> = lines.into_iter().filter(|line| !still_fails_without(*line)).collect();
     if needed.is_empty() {
-        text += "  No single line of the scenario: without any one of them, the same property is still violated.\n";
+        text += "  No single line mattered: whichever line is removed, the same property is still violated.\n";
     }
     for line in needed {
         text += &format!("  Without this line nothing fails, or something else fails: {}\n", draft.line(line));

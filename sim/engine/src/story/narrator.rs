@@ -17,7 +17,7 @@ use std::{
 
 /// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
-/// In a longer run, each summary describes at most this many etcd calls: the latest ones.
+/// In a run with more operations, each summary describes at most this many etcd calls: the latest ones.
 const SUMMARY_CALLS_MAX: usize = 12;
 /// The number of recent events that are kept in case a violation follows.
 const RECENT_EVENTS_MAX: usize = 4000;
@@ -25,23 +25,24 @@ const RECENT_EVENTS_MAX: usize = 4000;
 const LAST_EVENTS_MAX: usize = 16;
 /// The maximum length of a printed event, in characters.
 const EVENT_WIDTH: usize = 160;
-/// If at least this many events mention both the violation's log index and one of its members (if it names any), only
-/// those events are printed.
+/// The events that are printed for a violation are narrowed down to those that mention the violation's log index, but
+/// only if at least this many events remain.
 const INDEX_EVENTS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
 #[derive(Debug)]
 pub(super) struct Narrator {
     text: String,
-    /// Whether every operation and every chosen batch is described, because there are few.
+    /// Whether every operation and every chosen batch is described, because the run has few operations.
     is_detailed: bool,
     summary: Summary,
-    /// The requests of the pending etcd calls, by client and number. Empty if `is_detailed` is set.
+    /// The requests of the pending etcd calls, by client and operation number. Empty if `is_detailed` is set.
     pending_calls: BTreeMap<(u8, u32), String>,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
-    /// Members whose first start is not described yet. `first_start` is the time of the earliest such start.
+    /// Members whose first start is not described yet.
     started_members: Vec<NodeId>,
+    /// When the first of `started_members` started.
     first_start: Time,
     /// The latest events as trace lines, kept in case a violation follows.
     recent_events: VecDeque<(Time, String)>,
@@ -57,6 +58,7 @@ struct Summary {
     unknown: u64,
     retries: u64,
     chosen: Vec<Index>,
+    /// This field and the next four count messages.
     dropped: u64,
     cut_off: u64,
     damaged: u64,
@@ -133,7 +135,7 @@ impl Narrator {
     fn write_last_events(&mut self, violation: &str) {
         let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
-            names.filter(|word| is_member(word)).map(str::to_string).collect()
+            names.filter(|word| is_member_name(word)).map(str::to_string).collect()
         };
         let involved_members = members_in(violation);
         let is_relevant = |(_, text): &&(Time, String)| {
@@ -188,6 +190,7 @@ impl Narrator {
         latest_calls.iter().for_each(|(time, call)| self.write_sentence(*time, call));
     }
 
+    /// The sentence for an event. `None` if the event is ignored, or is only counted for the next summary.
     fn sentence(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
             TraceEvent::NodeNote { node, note } => self.describe_note(*node, note),
@@ -295,8 +298,8 @@ fn shortened(text: &str) -> &str {
 fn describe_fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
         TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),
-        TraceEvent::Crashed { node, power: true } => format!("{node} loses power."),
-        TraceEvent::Crashed { node, power: false } => {
+        TraceEvent::Crashed { node, lost_power: true } => format!("{node} loses power."),
+        TraceEvent::Crashed { node, lost_power: false } => {
             format!("{node}'s process dies; the data it has written stays readable.")
         }
         TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
@@ -313,11 +316,14 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         }
         TraceEvent::Fenced { node, fault } => format!("{node} stops itself: {fault}."),
         TraceEvent::Stopped { node } => format!("{node} has shut down cleanly."),
-        TraceEvent::Paused { end: Endpoint::Client(_) } | TraceEvent::Resumed { end: Endpoint::Client(_) } => {
+        TraceEvent::Paused { endpoint: Endpoint::Client(_) }
+        | TraceEvent::Resumed { endpoint: Endpoint::Client(_) } => {
             return None;
         }
-        TraceEvent::Paused { end } => format!("{end} is paused: it processes no input while time continues."),
-        TraceEvent::Resumed { end } => format!("{end} resumes."),
+        TraceEvent::Paused { endpoint } => {
+            format!("{endpoint} is paused: it processes no input while time continues.")
+        }
+        TraceEvent::Resumed { endpoint } => format!("{endpoint} resumes."),
         TraceEvent::SyncFailed { node, error, .. } => format!("A disk operation of {node} fails: {error}."),
         TraceEvent::CutOff { links, .. } => format!("Messages {} are lost from now on.", format_links(links)),
         TraceEvent::CutEnded { block: Some(_) } => "A cut is over.".to_string(),
@@ -359,7 +365,7 @@ fn index_in(violation: &str) -> Option<&str> {
 }
 
 /// Whether a word is a member's name.
-fn is_member(word: &str) -> bool {
+fn is_member_name(word: &str) -> bool {
     word.strip_prefix('n').is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
 

@@ -1,4 +1,5 @@
-//! Tests of the explanations of small runs: their sentences, their order, and their omissions.
+//! Tests of stories. A story explains a simulated run in prose. The tests check which sentences the story of a small
+//! run has, their order, and what the story leaves out.
 
 use super::*;
 use crate::oracle::Oracle;
@@ -70,7 +71,7 @@ fn link_and_clock_faults_are_described() {
     );
     assert_contains_in_order(
         &story,
-        &["n1's clock jumps ahead by 2s.", "n2's machine sets its clock back by 30ms: for n2 it stands still"],
+        &["n1's clock jumps ahead by 2s.", "n2's machine sets its clock back by 30ms: time stands still for n2"],
     );
     assert_contains_in_order(&story, &["lost on"]);
 }
@@ -82,6 +83,7 @@ fn many_operations_are_summarized() {
     assert!(story.text.lines().count() < 20, "{}", story.text);
 }
 
+/// A line of a scenario is *necessary* if the violation does not occur without it.
 #[test]
 fn story_lists_necessary_lines_before_the_last_steps() {
     let story = story(

@@ -1,4 +1,5 @@
-//! A replicated service other than the store, as the simulator sees it.
+//! Lets the simulator test a replicated service other than the key-value store. That service is the *subject* of the
+//! simulation.
 
 mod any_service;
 mod model_check;
@@ -50,6 +51,6 @@ pub(crate) struct ServiceUnderTest {
     /// The service in its initial state.
     pub service: AnyService,
     pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,
-    /// Creates the model in its initial state.
+    /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.
     pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,
 }

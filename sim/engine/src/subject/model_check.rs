@@ -46,14 +46,14 @@ impl ServiceUnderTest {
         for (write_count, position) in (1..).zip(executed) {
             let operation = &operations[*position];
             let expected = model.write(operation.request);
-            // A retried request can get the brief form of its reply.
+            // If the session had no room to keep the full reply, a retried request gets a brief form of that reply.
             let is_brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::write_brief_reply(&self.service, &expected, &mut brief);
                 reply == brief
             };
             if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_brief(reply)) {
-                return Err(format!("{operation} got {}, and the model says {}", text(reply), text(&expected)));
+                return Err(format!("{operation} got {}, but the model says {}", text(reply), text(&expected)));
             }
             reads.match_state(&*model, write_count)?;
         }
@@ -66,10 +66,10 @@ fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(),
     let mut latest_begun: Option<&ClientOperation> = None;
     for operation in executed.iter().map(|position| &operations[*position]) {
         if operation.is_refused {
-            return Err(format!("{operation} took effect, and its client learned that it never would"));
+            return Err(format!("{operation} took effect, although its client was told that it never would"));
         }
         if let Some(begun_later) = latest_begun.filter(|other| operation.ended < other.began) {
-            return Err(format!("{operation} had ended before {begun_later} began, and took effect after it"));
+            return Err(format!("{operation} ended before {begun_later} began, but took effect after that operation"));
         }
         latest_begun = latest_begun.into_iter().chain([operation]).max_by_key(|operation| operation.began);
     }
@@ -78,7 +78,7 @@ fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(),
         !operation.is_read && operation.reply.is_some() && !executed.contains(position)
     };
     match operations.iter().enumerate().find(is_lost) {
-        Some((_, operation)) => Err(format!("{operation} was answered, and never took effect")),
+        Some((_, operation)) => Err(format!("{operation} was answered, but never took effect")),
         None => Ok(()),
     }
 }
@@ -121,7 +121,8 @@ impl<'a> UnmatchedReads<'a> {
     /// Removes every unmatched read that agrees with the state after `write_count` writes. So each read is matched with
     /// the earliest possible state. That leaves the most choice to later reads, which must not see an older state.
     fn match_state(&mut self, model: &dyn Model, write_count: usize) -> Result<(), String> {
-        // The earliest end position among the reads that are deferred to a later state.
+        // The earliest end position among the reads that are deferred to a later state. A read that began after that
+        // position must be deferred too.
         let mut earliest_end = u64::MAX;
         let mut error = None;
         self.reads.retain(|read| {

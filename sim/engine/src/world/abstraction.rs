@@ -1,14 +1,15 @@
-//! The abstract state of a cluster: the protocol state without names, numbers and times. Guided generation uses it to
-//! recognise new situations.
+//! The abstract state of a cluster: the protocol state without member ids, exact numbers and times. The guided
+//! generation of scenarios uses the abstract state to recognise new situations.
 //!
 //! A member's *standing* says whether the member is running, which view it leads, which view it has promised, and in
 //! which view it last accepted a batch at the first unchosen index. Each view is reduced to its *rank*: the number of
 //! higher views among all current promises.
 //!
-//! An abstract state has three parts: the kind of step, the standing of the member that takes the step, and the
-//! standings of the other members, in any order. So a deposed leader that still runs is a new state, and so is a batch
-//! accepted in two views and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction
-//! is coarse on purpose: if nearly every state were new, novelty could not guide the search.
+//! A *step* is an event that a member reports about itself. An abstract state has three parts: the kind of step, the
+//! standing of the member that takes the step, and the standings of the other members, whose order is ignored. So a run
+//! reaches a new state when a deposed leader still runs, or when a batch is accepted in two views and chosen in none.
+//! The tenth request at a healthy leader reaches no new state. The abstraction is coarse on purpose: if nearly every
+//! state were new, novelty could not guide the search.
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};
@@ -20,10 +21,10 @@ const RANK_MAX: u64 = 2;
 const NO_RANK: u64 = RANK_MAX + 1;
 
 impl World {
-    /// A hash of the abstract state just before a step. A step is an event that a member reports about itself. Returns
-    /// `None` for messages, outputs and disk operations, which are too frequent.
+    /// A hash of the abstract state just before `event`. Returns `None` if the event is not a step. Messages, outputs
+    /// and disk operations do not count as steps, because they are too frequent.
     pub(super) fn abstract_state(&self, event: &ProtocolEvent) -> Option<u64> {
-        if !event.kind.is_step() {
+        if !event.kind.is_trace_event() {
             return None;
         }
         let ghost = self.ghost.as_ref()?;

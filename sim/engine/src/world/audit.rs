@@ -1,4 +1,5 @@
-//! Audits of running members: their counters and tables, their reports, and their status of configuration changes.
+//! Audits of running members: their counters and tables, and what they report, including the status of configuration
+//! changes.
 //!
 //! [`Node::audit`] checks invariants that hold between any two steps, whatever faults have happened. A restart or a new
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
@@ -52,7 +53,7 @@ impl World {
         let closed: Vec<ConnectionId> = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]).collect();
         let (now, mut outputs) = (process.clock.read(now), Vec::new());
         closed.iter().for_each(|&connection| node.step(now, Input::ClientClosed { connection }, &mut outputs));
-        // The copy's disk operations are not performed, so the audit gets no list of files.
+        // The clone's disk operations are not performed, so the audit gets no list of files.
         node.audit(&[])?;
         // A member that shuts down closes every connection that it knows, which reveals any leaked connection. The
         // second `Shutdown` skips the leadership transfer.
@@ -105,9 +106,10 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
 
 /// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong revision.
 fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
+    // `seal` is the metadata that identifies the snapshot.
     let Some(DurableSnapshot { seal, revision }) = node.durable_snapshot() else { return Ok(()) };
-    // The model knows no revision in two cases: the service is not the store, or the cluster was restored and the
-    // snapshot is older than the entry that starts the restored cluster.
+    // The store model lacks the revision in two cases: the service is not the store, or the cluster was restored from
+    // a backup and the snapshot is older than the entry that starts the restored cluster.
     let is_modelled = match node.origin() {
         Origin::Empty => true,
         Origin::Waiting { .. } => false,

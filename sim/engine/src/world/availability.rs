@@ -10,19 +10,20 @@
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
-//! | in that case, none of the set keeps refusing requests for lack of a leader, capacity or disk | the same bound |
+//! | if the leader is in the set, no member of the set keeps refusing requests as unavailable | the same bound |
 //! | a member of the set answers every request | [`World::answer_bound`] |
-//! | a leader outside the set answers every request, or refuses it once replaced | the sum of both bounds |
+//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
-//! In addition, at all times a member that does not lead answers or refuses every request within
-//! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
-//! also wait behind a bulk transfer, for a bounded time.
+//! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
+//! healthy set: every member except a leader answers or refuses each request within [`World::answer_bound`]. Only a
+//! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time.
 //!
-//! There are four exceptions. A member executes nothing while it receives a snapshot, so it may refuse requests. A
-//! leader with a full log refuses commands while it writes the snapshot that makes room, however long that takes. A
-//! leader that executes commands and has more commands queued may refuse any member's commands as overloaded, because
-//! its queue is not fair between members. If a cluster commits only one request at a time, client retries can overload
-//! it indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
+//! There are four exceptions. First, a member executes nothing while it receives a snapshot, so it may refuse requests.
+//! Second, a leader with a full log refuses commands while it writes the snapshot that makes room, however long that
+//! takes. Third, a busy leader, which is executing commands and has more queued, may refuse the commands of any member
+//! as overloaded, because the leader's queue is not fair between members. Fourth, if a cluster commits only one request
+//! at a time, client retries can overload it indefinitely. In such a cluster, the rules about answers cover only
+//! requests that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
@@ -39,7 +40,7 @@ use std::collections::BTreeSet;
 /// A message or disk operation is timely if it takes at most the election timeout divided by this number. The usual
 /// delays of generated scenarios are shorter.
 const TIMELY_DIVISOR: u64 = 8;
-/// By default, a leader resends at most this many proposals in a retry interval of two heartbeats.
+/// By default, a leader resends at most this many proposals per retry interval, which lasts two heartbeats.
 const RESEND_MAX: u64 = 16;
 /// The number of election timeouts that a forwarded command may wait behind bulk data. It may wait once to get an index
 /// and once to be executed, so this is twice `BULK_GRACE_TIMEOUTS` in `core/`.
@@ -56,8 +57,8 @@ pub(super) struct Availability {
     large_batches: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
-    /// Whether a leader may propose a whole window of no-ops at once. It does so to end an epoch, and to let a member
-    /// repair an incomplete log.
+    /// Whether a leader may propose a whole window of no-ops at once. A leader does so to end an epoch, or to let a
+    /// member repair an incomplete log.
     may_fill_window: bool,
     /// When a member last answered a command with its result.
     command_served_at: Time,
@@ -66,7 +67,8 @@ pub(super) struct Availability {
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
     /// paired with itself) records the disturbances of the members themselves.
     disturbed_until: Vec<Time>,
-    /// The most recent leader with a phase 2 quorum of followers, and when it was last seen to have them.
+    /// The most recent leader with a phase 2 quorum of followers, and when a check last saw that leader with such a
+    /// quorum.
     last_leader: (Option<NodeId>, Time),
     members: Vec<MemberActivity>,
 }
@@ -172,8 +174,8 @@ impl Availability {
 
     /// Records a request that the member receives.
     pub(super) fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
-        // These requests are not tracked. A watch is answered only when its keys change. An inquiry has the same
-        // request key as the request that it asks about.
+        // These requests are not tracked. A watch is answered only when its keys change. An inquiry (`Inquire`) only
+        // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
             let waiting = PendingRequest { connection, key, kind, since: now, requests_ahead: self.queue_length() };
@@ -259,10 +261,11 @@ impl World {
 
     /// Marks a link as disturbed if a message is late or lost.
     ///
-    /// A link's full queue may pass every heartbeat and drop every retransmitted proposal, because both come at fixed
-    /// intervals. The same holds for the answers to both. The leader then makes no progress. Yet the follower may have
-    /// no reason to start an election: it has never seen the proposal, or a delegate has told it that the proposal is
-    /// chosen. So if a full queue drops a proposal or its answer, the follower counts as disturbed too.
+    /// Heartbeats and retransmitted proposals are both sent at fixed intervals. So a link with a full queue may happen
+    /// to deliver every heartbeat and to drop every proposal. The same can happen to their acknowledgements. The leader
+    /// then makes no progress. Yet the follower may have no reason to start an election: either the follower has never
+    /// seen the proposal, or a delegate has reported the proposal as chosen. So if a full queue drops a proposal or its
+    /// acknowledgement, the follower counts as disturbed too.
     #[inline]
     pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
         let now = self.queue.now();
@@ -278,8 +281,9 @@ impl World {
         }
     }
 
-    /// Marks a member as disturbed if its program is too old to read a message that arrives, or too old for a peer.
-    /// That happens if an old program is started again just as the level is raised.
+    /// Marks a member as disturbed if its program is too old to read a message that arrives, or if a peer refuses the
+    /// link because of the program's version. That happens if a member is downgraded just as the cluster's level, which
+    /// decides what features are in use, is raised.
     #[inline]
     pub(super) fn observe_level(&mut self, id: NodeId, message: &PeerMessage) {
         let level = self.processes[usize::from(id.0)].level;
@@ -346,7 +350,7 @@ impl World {
     ///
     /// A follower campaigns between one and two election timeouts after it has last heard from a leader or a candidate.
     /// An attempt fails if two members campaign at once, or if the candidate lacks too much of the log. Three attempts
-    /// are enough; the fourth leaves room for members that wait longer.
+    /// are enough; the fourth is a margin for members that wait longer before they campaign.
     ///
     /// Four things extend the bound:
     /// - A phase 1 quorum that is smaller than a majority may elect a member that lacks entries, and then a second such
@@ -364,11 +368,11 @@ impl World {
         let majority = configuration.members().len() / 2 + 1;
         let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &self.scenario.network;
-        let late_copies = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
+        let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
         options.election_timeout.times((4 + extra_attempts as u64) * 2)
             + lease
             + self.resend_time(configuration.window())
-            + late_copies
+            + duplicate_delay
     }
 
     /// How long a leader takes to resend this many proposals. If a link's queue drops some, the retries back off up to
@@ -380,14 +384,15 @@ impl World {
         interval.times(proposals / per_retry)
     }
 
-    /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the quorum round
-    /// in progress, for its own round, for the read index request in progress, and for its own read index request. Each
-    /// of these four waits ends after an election timeout plus at most one retry interval. At a leader, each delegate
-    /// in turn may time out.
+    /// How long a request may wait. The worst case is a quorum read at a follower. Such a read may wait four times: for
+    /// the quorum check that is already in progress, for its own quorum check, for the read index request that is
+    /// already in progress, and for its own read index request. Each of these four waits ends after an election timeout
+    /// plus at most one retry interval. At a leader, the worst case is a command for which one delegate after another
+    /// times out.
     ///
     /// Requests may also queue. The bound assumes one request per batch, and adds half an election timeout for each
-    /// window of queued requests. For the length of the queue, the bound takes the current length or the longest that a
-    /// waiting request found on arrival, whichever is greater.
+    /// window of queued requests. The queue length that counts is the greatest of the current length and the lengths at
+    /// the arrival of each waiting request.
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
@@ -435,7 +440,7 @@ impl World {
         }
         self.observe_epochs(now);
         self.check_leadership(now, &running);
-        self.check_answers(now);
+        self.check_unanswered_requests(now);
         self.check_waiters(now);
         self.advance_calm(now);
     }
@@ -466,7 +471,8 @@ impl World {
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }
-        // Healthy members need not follow an unhealthy leader, so the bound starts when such a leader last led.
+        // Healthy members need not follow an unhealthy leader, so their time counts only from the last moment at which
+        // a member outside the healthy set was leader.
         let activity = |id: NodeId| &self.availability.members[usize::from(id.0)];
         let outsiders = self.processes.iter().map(|process| process.id).filter(|id| !healthy.contains(*id));
         let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);
@@ -480,23 +486,24 @@ impl World {
         }
     }
 
-    fn check_answers(&mut self, now: Time) {
+    /// Checks that no request has waited too long for its answer.
+    fn check_unanswered_requests(&mut self, now: Time) {
         let timeout = self.answer_bound();
         let failover = timeout + self.election_bound();
         let healthy = self.healthy_set(now - timeout);
         self.mark_served_during_faults(healthy, now - timeout);
         let cluster = &self.scenario.cluster;
         let bulk_wait_max = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
-        let is_overloaded = self.commits_one_by_one();
+        let may_stay_overloaded = self.commits_one_by_one();
         let has_healthy_set = !self.healthy_set(now - failover).is_empty();
         for position in 0..self.processes.len() {
-            self.postpone_answers(position, now);
+            self.restart_suspended_waits(position, now);
             let id = self.processes[position].id;
             let activity = &mut self.availability.members[position];
             if self.processes[position].leading.is_some() {
                 activity.last_led_at = now;
             }
-            let checked = activity.waiting.iter().filter(|pending| !is_overloaded || pending.kind.is_none());
+            let checked = activity.waiting.iter().filter(|pending| !may_stay_overloaded || pending.kind.is_none());
             let since = |pending: &PendingRequest| match pending.kind {
                 Some(RequestKind::Command) => {
                     activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max)
@@ -521,9 +528,10 @@ impl World {
         }
     }
 
-    /// For the member at `position`: resets a request's waiting time while its client or the member is paused, or the
-    /// member's clock is frozen. Drops requests whose connection the client has closed.
-    fn postpone_answers(&mut self, position: usize, now: Time) {
+    /// Updates the waiting requests of the member at `position`. Resets a request's waiting time if its client is
+    /// paused, if the member is paused, or if the member's clock is frozen. Also drops requests whose connection the
+    /// client has closed.
+    fn restart_suspended_waits(&mut self, position: usize, now: Time) {
         let process = &self.processes[position];
         let is_suspended = process.paused || process.clock.is_frozen(now);
         let mut waiting = std::mem::take(&mut self.availability.members[position].waiting);
@@ -541,6 +549,7 @@ impl World {
         usize::from(self.connections[connection.0 as usize].client.0)
     }
 
+    /// Whether the cluster can commit only one request at a time.
     pub(super) fn commits_one_by_one(&self) -> bool {
         let Scenario { cluster, workload, .. } = &self.scenario;
         let window = self.latest_configuration().window();
@@ -549,7 +558,8 @@ impl World {
         window == 1 && (max_batch == 1 || max_batch_bytes < 2 * (workload.value as usize + 100))
     }
 
-    /// Records for coverage that a healthy member served a request while something was disturbed after `since`.
+    /// Sets a coverage mark if a healthy member has served a request, although some member or link has been disturbed
+    /// after `since`.
     fn mark_served_during_faults(&mut self, healthy: NodeSet, since: Time) {
         let served = self.availability.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
         let has_served = served
@@ -609,7 +619,7 @@ impl World {
         }
     }
 
-    /// The member has refused every request of this kind since `first`. Checks that a disturbance justifies this.
+    /// Checks that a disturbance explains why the member has refused every request of this kind since the time `first`.
     fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {

@@ -1,5 +1,6 @@
-//! Operators that back up a member's snapshot, block by block. Whatever happens to the member during the copy, the
-//! snapshot covers the requested index, and a complete copy has the state that the members had at its index.
+//! A simulated operator takes a backup by copying a member's snapshot, block by block. Two properties are checked,
+//! whatever happens to the member during the copy: the snapshot must cover the requested index, and a complete copy
+//! must contain the state that the members had at the snapshot's index.
 
 use super::{
     World,
@@ -15,9 +16,9 @@ use iosdb_core::{
     service::Restorer,
 };
 
-/// The lowest tag of a backup request.
+/// The lowest tag of a backup request. A tag is a number that matches a response to its request.
 const FIRST_TAG: u64 = 1000;
-/// If a member has no recent enough snapshot yet, the operator asks again after this delay, up to `RETRIES_MAX` times.
+/// If the member's snapshot is missing or too old, the operator asks again after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 
@@ -67,8 +68,8 @@ impl World {
         }
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                // Only the first offer must cover the required index. A later offer means that the first snapshot is
-                // gone, and the copy starts again.
+                // The member offers a snapshot. Only the first offer is checked against the required index. A later
+                // offer means that the first snapshot is gone, and the copy starts again.
                 if self.backup.source.is_none() && snapshot.seal.index < self.backup.required_index {
                     self.report_violation(Oracle::Restore, format!("{node} offers a backup that lacks chosen writes"));
                 }
@@ -110,10 +111,14 @@ impl World {
         }
     }
 
+    /// Checks the complete copy. `seal` describes the snapshot, including its index and its block size.
     fn check_backup(&mut self, DurableSnapshot { seal, revision }: DurableSnapshot) -> AuditResult {
         let stream = std::mem::take(&mut self.backup.stream);
         let blank = self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
-        let executed = self.ghost().outcome(seal.index).ok_or(Inconsistency("nobody has executed a backup".into()))?;
+        let executed = self
+            .ghost()
+            .outcome(seal.index)
+            .ok_or(Inconsistency("no member has executed the backup's index".into()))?;
         let mut restorer = Restorer::begin_foreign(blank.clone());
         let restored = restorer.feed(&stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;

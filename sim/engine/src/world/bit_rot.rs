@@ -1,4 +1,5 @@
-//! Bit rot: damages bytes where the fault budget allows it. Also reports to the ghost which facts a disk holds.
+//! Bit rot: damages bytes on a disk. The fault budget (`fault_budget.rs`) allows only damage that the protocol promises
+//! to survive. This module also tells the ghost, the simulator's record of the truth, what each disk holds durably.
 
 use super::{
     World,
@@ -102,8 +103,8 @@ impl World {
                     return false;
                 };
                 let source_bytes = disk.read_durable(file, source_offset, source_length.min(length) as usize);
-                // A slot of zeros looks like one that was never written; rule 1 of the fault budget restricts that kind
-                // of damage.
+                // Do not copy zeros. An id slot (the second copy of a record's header) that is all zeros looks as if it
+                // was never written, and rule 1 of the fault budget restricts that kind of damage.
                 if source_bytes.iter().all(|byte| *byte == 0) {
                     return false;
                 }
@@ -114,7 +115,8 @@ impl World {
         disk.damage(file, offset, &bytes)
     }
 
-    /// Reports the facts of a completed disk operation to the ghost. Returns whether any of them is a log record.
+    /// Tells the ghost which facts, such as an accepted batch, a completed disk operation has made durable. Returns
+    /// whether any of these facts is a log record.
     pub(super) fn on_durable(&mut self, id: NodeId, action: &DiskAction) -> bool {
         let now = self.now();
         match action {
@@ -142,8 +144,8 @@ impl World {
     }
 
     /// Called when a node with a damaged disk has finished a group commit. If the node reports that its log and state
-    /// are complete, its disk counts as clean again. The repairs are durable by then, because a group commit writes all
-    /// waiting records and no other disk operation is pending.
+    /// are complete, the fault budget counts its disk as clean (undamaged) again. The repairs are durable by then,
+    /// because a group commit writes all waiting records and no other disk operation is pending.
     ///
     /// A disk still counts as damaged while it has unsynced writes of an earlier process. Those writes may hold the
     /// only intact copies of some records. The repair would then rely on data that a power loss can remove.

@@ -31,7 +31,7 @@ impl World {
     }
 
     /// Creates the backup that the cluster starts from: the state of an empty service, with users if the run has any.
-    /// Tells the ghost the index at which the cluster continues.
+    /// Tells the ghost at which log index the restored cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let (mut service, setup) = (self.empty_service(), SETUP.map(|request| request.to_bytes()));
         if self.scenario.workload.users {
@@ -48,9 +48,9 @@ impl World {
         state
     }
 
-    /// The time of day on the machine of a member. The clocks of different machines differ by as much as weeks, and
-    /// change with each restart. A restored cluster offsets its revisions by this time in microseconds. That number is
-    /// always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove the offset from a history.
+    /// The time of day on the machine of a member. The clocks of different machines may be weeks apart, and each
+    /// clock jumps at every restart. A restored cluster offsets its revisions by the time of day in microseconds. That
+    /// offset is always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a history.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gap_count = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);

@@ -1,5 +1,5 @@
-//! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], the pieces into which it cuts messages, and
-//! their acknowledgements.
+//! The bulk lane of a link with a finite bandwidth. The lane carries large messages, which control messages may
+//! overtake. It uses the real [`Outbox`], which cuts messages into pieces and waits for acknowledgements (acks).
 //!
 //! A message enters the network when its last piece is sent; the usual faults then apply. Pieces and acks are
 //! never lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
@@ -27,8 +27,8 @@ impl Lane {
     }
 }
 
-/// A piece or an ack in transit. The arrival of a piece is simulated only if the piece asks for an ack or announces a
-/// backlog.
+/// A piece or an ack in transit. The arrival of a piece is simulated only if the piece asks for an ack, or announces
+/// that more bulk data waits at the sender (a backlog).
 #[derive(Clone, Copy, Debug)]
 pub struct LaneSignal {
     /// The sender and the receiver of the lane.
@@ -82,6 +82,7 @@ impl World {
         self.availability.disturb_link(from, to, self.queue.now());
     }
 
+    /// Sends all pieces that the lane's outbox allows to be sent now.
     fn release_pieces(&mut self, lane: (NodeId, NodeId)) {
         let (now, connection) = (self.now(), self.lane(lane).connection);
         while let Some(piece) = self.lane(lane).outbox.next(now) {

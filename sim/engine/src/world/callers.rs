@@ -2,7 +2,7 @@
 //! forwarding, retries and restarts.
 //!
 //! In a run without users, the caller is a function of session and sequence number. So one session has several callers,
-//! as in the gateway.
+//! like a session that the gateway shares among its clients.
 
 use super::{World, client_driver::OPERATOR, model_check::WriteKey, users};
 use crate::oracle::Oracle;
@@ -25,7 +25,7 @@ fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
 }
 
 /// Describes the first write in `batch` that carries a caller who never sent that write. Callers are compared field by
-/// field, to ignore the "relayed" mark that a member puts on its gateway's callers.
+/// field, to ignore the "relayed" flag that a member sets on the callers of requests from its gateway.
 fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
     let is_same = |one: CallerRef<'_>, other: CallerRef<'_>| {
         let parts = |it| (CallerRef::principal(it), it.address(), it.program());

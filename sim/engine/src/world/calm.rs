@@ -1,5 +1,5 @@
-//! The calm stretch: one fault at a time in a healed cluster, and then a fault-free period that is long enough for the
-//! progress oracles.
+//! The calm stretch: an optional last part of a run, after the cluster has healed. It injects one fault at a time, and
+//! then has a fault-free period that is long enough for the oracles that check progress.
 //!
 //! In the safety phase, the next fault usually comes before the time bounds of the oracles `availability` and `wakeup`
 //! expire. So a scenario with the directive `calm` continues after its liveness phase has succeeded:
@@ -10,7 +10,8 @@
 //!    election may take (`election_bound`).
 //! 3. All work must finish again, as at the end of the liveness phase.
 //!
-//! Recipes compete for their lock throughout. Members that are not stable remain faulty.
+//! Clients that run a lock recipe compete for their lock throughout. The *stable* members are those that must complete
+//! all work in the liveness phase. The other members remain faulty.
 
 use super::{Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled};
 use crate::{
@@ -117,7 +118,8 @@ impl World {
         self.processes.iter().all(|process| !process.is_running() || stable.contains(process.id))
     }
 
-    /// Returns the leader if the other `voters` can elect a replacement, and only stable members are running.
+    /// Returns the leader if the cluster can do without it: the other `voters` can elect a replacement, every client
+    /// knows one of those voters, and only stable members are running.
     fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
         let leader = self.resolve(Target::Leader, None)?;
         let (others, quorums) = (voters.without(leader), self.latest_configuration().quorums());
@@ -183,7 +185,8 @@ impl World {
             && (bound > longest || elapsed >= longest || !self.healthy_set(now - bound).is_empty())
     }
 
-    /// Clients take turns. A client with a pending operation skips its turn.
+    /// Makes the next client begin an operation. Clients take turns, and a client with a pending operation skips its
+    /// turn.
     fn begin_quiet_operation(&mut self, turn: u64) {
         let position = (turn as usize).checked_rem(self.clients.len());
         let client = position.map(|position| &mut self.clients[position]);
@@ -207,7 +210,7 @@ impl World {
         }
     }
 
-    /// Records how long a failover blocked writes, once the last client has the answer to its write.
+    /// Once every client has the answer to its write, records how long the failover blocked writes.
     pub(super) fn observe_failover_writes(&mut self) {
         if self.clients.iter().all(|client| client.final_operations_left < FINAL_OPERATIONS) {
             self.reach_milestone(Milestone::Writes, None);

@@ -31,7 +31,7 @@ pub struct SimClient {
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.
     pub paused: bool,
-    /// Set while the process is closing.
+    /// While the client is closing: the time by which it must have finished.
     pub close_deadline: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
@@ -39,13 +39,13 @@ pub struct SimClient {
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.
     pub endpoints: Vec<EndpointState>,
-    /// The scheduled timer; never later than the client's own deadline.
+    /// The scheduled wake-up event and its time, which is never later than the deadline of `machine`.
     pub timer: Option<(Handle, Time)>,
     /// The number of operations begun, over all incarnations.
     pub operations_begun: u32,
     /// The number of operations that the workload has generated for this client.
     pub operations_generated: u32,
-    /// The operations that have not ended, as positions in the history.
+    /// The operations that have not ended, as positions in the history that the linearizability checker gets.
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
@@ -53,7 +53,9 @@ pub struct SimClient {
     pub watches: BTreeMap<WatchId, SimWatch>,
     /// The number of watches begun, over all incarnations.
     pub watches_begun: u64,
+    /// The state of the client's locks, elections and semaphores.
     pub recipes: Recipes,
+    /// The state of the client's bank transfers or random requests.
     pub store_client: StoreClient,
     pub undo_client: super::undo::UndoClient,
 }
@@ -104,8 +106,8 @@ pub struct SimConnection {
     pub is_closed: bool,
 }
 
-/// Details of an operation that are not in the history. The record at position `i` belongs to the history's
-/// operation at position `i`.
+/// The details of an operation that the checker's history does not contain. The simulator keeps a list of these
+/// records, in the same order as the operations of the history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,
@@ -128,7 +130,7 @@ pub enum Origin {
     Workload,
     /// The liveness phase.
     Liveness,
-    /// A burst or an open-loop load.
+    /// A burst, or a load that sends writes at a fixed rate without waiting for replies.
     Load,
     /// A probe that checks whether service is normal after a load.
     Probe,

@@ -5,14 +5,16 @@
 //! every sequence of inputs, so no fault can make correct code violate a rule.
 //!
 //! - An operation ends by its deadline. After each step, the check looks at the operation with the lowest id.
-//! - A connection carries only `Members` requests until its member is identified.
-//! - New connections and attempts go to the current endpoint, and the trace reports each change of that endpoint.
+//! - A connection carries only `Members` requests until a response has identified the member at its other end.
+//! - The client uses one member address at a time, the *current endpoint*. New connections and requests go there, and
+//!   the trace reports each change of that endpoint.
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
 //! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. After a write
 //!   succeeds, the oldest pending write of the session may skip that wait once.
-//! - Suggestions of an election are at least `backoff_max` apart.
+//! - A client whose requests fail may suggest an election. Two such suggestions are at least `backoff_max` apart.
 //! - A keep-alive is not sent before it is due.
-//! - A session is not abandoned early, unless its user is denied. It is closed only after the last operation.
+//! - The client abandons a session only if the session may have expired, or if a member has denied the user access.
+//!   The client closes a session only after the last operation.
 
 use iosdb_core::{
     Span, Time,
@@ -24,7 +26,7 @@ use std::{
     mem,
 };
 
-/// A client waits as long as a member's `retry_after` asks, but treats a longer `retry_after` as this delay.
+/// The longest `retry_after` that a client obeys. If a member asks for a longer delay, the client waits only this long.
 const RETRY_AFTER_MAX: Span = Span::secs(5);
 
 type Verdict = Result<(), &'static str>;
@@ -35,8 +37,9 @@ pub struct ClientCheck {
     /// The deadlines of outstanding operations. If several operations share an id, at most the last one is listed.
     deadlines: BTreeMap<OperationId, Time>,
     identified_endpoints: BTreeSet<EndpointId>,
-    /// Whether the client is still looking for its cluster. If its driver names the cluster ([`Client::join`]), the
-    /// search lasts until a member is identified: the client may still return to an endpoint that has answered before.
+    /// Whether the client is still looking for its cluster. The search ends when the client chooses a cluster itself,
+    /// or identifies a member. The search does not end when the driver sets the cluster ([`Client::join`]), because
+    /// the client may then still return to an endpoint that has answered before.
     is_searching: bool,
     /// Whether a write has succeeded since the client last retried a write early.
     may_retry_early: bool,

@@ -1,9 +1,9 @@
-//! The driver of a client and of both ends of its connections: requests arrive, responses leave, connections open
-//! and break, and the history of operations is recorded.
+//! The driver of the simulated clients. It runs each client, simulates both ends of the client's connections, and
+//! records the history of operations.
 //!
 //! A connection is a stream to one incarnation of one member. Requests that the client sent before closing the
 //! connection still arrive, ahead of the close notification. Responses to a closed connection are dropped. A dead
-//! process resets its connections; a machine without power sends nothing until it runs again.
+//! process resets its connections; a machine without power sends nothing until it is powered on again.
 
 use super::{
     Phase, World,
@@ -185,8 +185,8 @@ impl World {
         }
     }
 
-    /// Tells a member whether a client accepts responses (backpressure). The notification may be late, but is never
-    /// lost.
+    /// Tells a member whether a client is currently reading responses (backpressure). The notification may be late, but
+    /// is never lost.
     fn report_backpressure(&mut self, connection: ConnectionId) {
         let SimConnection { client, node: (node, incarnation), .. } = self.connections[connection.0 as usize];
         let open = !self.clients[usize::from(client.0)].paused;
@@ -204,8 +204,8 @@ impl World {
         }
     }
 
-    /// Called when a client stops or resumes accepting responses. Each of its connections reports this to its member
-    /// with probability 1/2.
+    /// Called when a client stops or resumes reading responses. Each of its connections reports the change to its
+    /// member with probability 1/2.
     pub(super) fn on_backpressure_change(&mut self, client_id: u8) {
         let now = self.now();
         for endpoint_state in &self.clients[usize::from(client_id)].endpoints {
@@ -217,8 +217,8 @@ impl World {
         }
     }
 
-    /// Handles a client's connection attempt. A running member accepts it. If the member is down, its machine refuses
-    /// it. There is no response if the machine has no power or the link is blocked.
+    /// Handles a client's connection attempt. A running member accepts the connection. If the member is down, its
+    /// machine refuses the connection. There is no response if the machine has no power or the link is blocked.
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let client_end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
@@ -293,7 +293,8 @@ impl World {
         let input = match item {
             Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
-            // The client is shutting down, so the step is dropped. Its next incarnation begins its own recipes.
+            // A claim is a client's bid for a lock, a leadership or a semaphore permit. The client is shutting down, so
+            // this step of its claim is dropped. The client's next incarnation begins new claims.
             Scheduled::Claim { .. } if client.close_deadline.is_some() => return,
             Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(client_id, *step);
@@ -484,7 +485,7 @@ impl World {
                 self.check_damaged_frame(request, bits);
                 item = Scheduled::Unreadable { connection, by_client: false };
             }
-            // The end of a stream has no bytes that could be damaged.
+            // Only a request can be damaged: a close notification has no bytes.
             _ => arrivals.damage = None,
         }
         if self.listener.is_some() {
@@ -498,6 +499,8 @@ impl World {
         }
     }
 
+    /// Makes a client begin the next operation of its generated workload. `self.subject` is the service under test, if
+    /// that service is not the store.
     fn begin_generated(&mut self, client_id: u8, number: u32) {
         if let Some(subject) = self.subject.clone() {
             return self.submit_request(&subject, client_id, Origin::Workload);
@@ -626,8 +629,8 @@ impl World {
         self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
-    /// Called when an operation has ended, with any outcome. Schedules the plan lines that wait for this operation, and
-    /// the client's next operation.
+    /// Called when an operation has ended, with any outcome. Schedules the lines of the scenario's plan that are
+    /// triggered by the end of this operation. Also schedules the client's next operation.
     pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         let now = self.now();
         for line in self.plan.on_operation_end(client_id, number) {
@@ -707,8 +710,8 @@ impl World {
         client.timer = Some((self.queue.put(at, Class::Ready, item), at));
     }
 
-    /// Whether a client's timer is to be ignored: either no deadline of the client is due, or the client is paused.
-    /// Reschedules the timer if needed.
+    /// Called when a client's timer fires. Returns true if the timer must be ignored, because the client's deadline is
+    /// not due yet or the client is paused. Reschedules the timer if needed.
     pub(super) fn client_timer_is_early(&mut self, (client_id, _): (u8, IncarnationNumber)) -> bool {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];

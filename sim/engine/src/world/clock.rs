@@ -2,7 +2,7 @@
 
 use iosdb_core::{Span, Time};
 
-/// Rates are in parts per million.
+/// A clock's rate (its speed relative to simulated time) is in parts per million.
 const MILLION: u64 = 1_000_000;
 
 /// Local time as a function of simulated time.
@@ -52,8 +52,8 @@ impl Clock {
         }
     }
 
-    /// Ends the effect of jumps: from now on the clock continues from its latest reading at the normal rate. Returns
-    /// whether that changed anything.
+    /// Ends the effect of jumps: a clock that is frozen after a backward jump runs again, starting from its latest
+    /// reading. Returns whether the clock had jumped.
     pub fn heal(&mut self, now: Time) -> bool {
         let has_jumped = std::mem::replace(&mut self.has_jumped, false);
         if has_jumped {

@@ -10,7 +10,7 @@ impl World {
             && self.link_of(item).is_some_and(|(from, to)| self.network.is_clogged(from, to))
     }
 
-    /// The link on which an item travels. The notification that a link is up or down travels on none.
+    /// The link on which an item travels. `None` for other items, such as the notification that a link is up or down.
     fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
         match item {
             Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),
@@ -38,6 +38,7 @@ impl World {
         self.clogged_items.push((link, item));
     }
 
+    /// Marks the item's link as disturbed until now, so that the oracles do not blame the cluster for the delay.
     fn disturb_receiver(&mut self, item: &Scheduled) {
         if let Scheduled::Deliver { from, to, .. } = item {
             self.availability.disturb_link(*from, *to, self.queue.now());

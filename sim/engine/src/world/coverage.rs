@@ -1,4 +1,4 @@
-//! Detects the situations listed in [`crate::coverage`].
+//! Detects the situations listed in [`crate::coverage`]. To *mark* a situation is to record that the run reached it.
 
 use super::{World, driver::FIRST_SEGMENT_OP, process::Process};
 use crate::coverage::{Mark, sometimes};
@@ -46,12 +46,12 @@ impl World {
         }
     }
 
-    fn mark_leader(&mut self, id: NodeId, recovered: Index) {
+    fn mark_leader(&mut self, id: NodeId, last_recovered: Index) {
         let is_rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
         sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(is_rival));
         let applied = self.applied(id);
         sometimes!(self.outcome, LeaderBehind, applied < self.ghost().chosen_prefix());
-        sometimes!(self.outcome, LongRecovery, recovered > applied.next());
+        sometimes!(self.outcome, LongRecovery, last_recovered > applied.next());
         if let Some(Lease { duration, .. }) = self.scenario.cluster.lease {
             let now = self.now();
             let is_unreachable_old_leader = |old: &Process| {
@@ -133,7 +133,7 @@ impl World {
         sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(leads_higher_view));
     }
 
-    /// Called just before the stable members are healed.
+    /// Called just before the liveness phase begins, which ends all faults of the *stable members*.
     pub(super) fn mark_healing(&mut self) {
         let stable = self.budget.stable_members();
         let is_unstable_leader =
@@ -141,7 +141,7 @@ impl World {
         sometimes!(self.outcome, LeaderNotStableMember, self.processes.iter().any(is_unstable_leader));
     }
 
-    /// Called just before a fact becomes durable.
+    /// Called just before a fact in a member's journal, such as an acceptance, becomes durable.
     pub(super) fn mark_durable(&mut self, id: NodeId, fact: &Fact) {
         if let Fact::Accepted { view, index, digest } = *fact
             && !self.outcome.marks.contains(Mark::Overwritten)

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!  submit          operations are queued per file; the first in each queue is *running*
-//!    complete      its writes, and all earlier writes to the same file, are durable
-//!    fail          its writes stay readable, no later sync writes them, a power loss may lose them
-//!    process crash writes made so far stay readable and *unsynced*; the others were never made
+//!    complete      the operation's writes, and all earlier writes to the same file, are durable
+//!    fail          the operation's writes stay readable, but no later sync covers them, so a power loss may lose them
+//!    process crash the writes made so far stay readable and *unsynced*; the remaining writes never happen
 //!    power loss    each unsynced write is lost, kept or torn independently, in any order
 //! ```
 //!
@@ -16,7 +16,7 @@
 //!
 //! Bytes that were never written read as zeros and are not stored: files are created full of zeros.
 //!
-//! An unreadable sector stays unreadable until something in it is written again.
+//! An unreadable sector stays unreadable until any part of it is overwritten.
 //!
 //! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
 //! beginning of the lie. If the process ends without a power loss first, the lie ends and no data is lost.
@@ -88,6 +88,7 @@ pub struct SimDisk {
     files: Vec<File>,
     /// In order of submission.
     pending: Vec<PendingOp>,
+    /// The number of operations so far in this run.
     operations: u32,
     /// While the disk lies: its contents when the lie began.
     before_lie: Option<Vec<File>>,
@@ -279,16 +280,16 @@ impl SimDisk {
         self.files.iter_mut().map(|file| file.unreadable.drain(..).count()).sum::<usize>() > 0
     }
 
-    /// Whether an operation needs free space. Creating or growing a file always does. Reusing or removing a file does
-    /// only if `entries_need_space` is set.
-    pub fn needs_space(&self, op: OpId, entries_need_space: bool) -> bool {
+    /// Whether an operation needs free space. Creating or growing a file always does. Reusing or removing a file needs
+    /// space only if `directory_entries_need_space` is set.
+    pub fn needs_space(&self, op: OpId, directory_entries_need_space: bool) -> bool {
         let Some(operation) = self.pending.iter().find(|operation| operation.op == op) else { return false };
         let id = operation.action.file();
         let size = self.files.iter().find(|file| file.id == id).map_or(0, File::length);
         match &operation.action {
             DiskAction::Create { .. } => true,
             DiskAction::Write { writes, .. } => writes.iter().any(|(offset, bytes)| offset + bytes.len() as u64 > size),
-            DiskAction::Reuse { .. } | DiskAction::Remove { .. } => entries_need_space,
+            DiskAction::Reuse { .. } | DiskAction::Remove { .. } => directory_entries_need_space,
             DiskAction::Read { .. } => false,
         }
     }
@@ -416,8 +417,8 @@ impl SimDisk {
         })
     }
 
-    /// Creates the file `id` with the contents of `old`. The two files share their blocks, so syncing one syncs the
-    /// other. If part of `old` is unreadable, the new file starts empty.
+    /// Creates the file `id` with the contents of `old`. The two files share their blocks, so syncing the new file also
+    /// syncs the unsynced writes of `old`. If part of `old` is unreadable, the new file starts empty.
     fn reuse_file(&mut self, id: FileId, old: FileId, entry: DirEntry) -> &mut File {
         let mut file = self.find(old).expect("only files that were created are reused").clone();
         if !file.unreadable.is_empty() {

@@ -2,8 +2,8 @@
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
-//! and one for the timer. A timer stays in the queue when the deadline is postponed, so the timer may fire early. Such
-//! a timer is rescheduled and does not count as an event.
+//! (a *turn*) and one for the timer. A timer stays in the queue when the deadline is postponed, so the timer may fire
+//! early. Such a timer is rescheduled and does not count as an event.
 
 use super::{
     Moment, World,
@@ -69,7 +69,7 @@ impl World {
             Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => {
                 self.deliver_to_member(node.0, item)
             }
-            Scheduled::Line { line, it } => self.run_plan_line(line, it),
+            Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
@@ -115,6 +115,8 @@ impl World {
         }
     }
 
+    /// Whether a node's timer has fired while the node is paused or has no timer due. If the deadline is still ahead
+    /// and the node is not paused, the wake-up is scheduled again.
     fn timer_is_early(&mut self, node: NodeId) -> bool {
         let now = self.now();
         let process = &mut self.processes[usize::from(node.0)];
@@ -130,7 +132,7 @@ impl World {
         is_early
     }
 
-    /// Passes an input to a member, or queues it if the member is paused. It is dropped if the member is down.
+    /// Passes an input to a member, or queues the input while the member is paused. A member that is down gets nothing.
     pub(super) fn deliver_to_member(&mut self, to: NodeId, item: Scheduled) {
         if self.listener.is_some() {
             self.trace_arrival(to, &item);
@@ -192,8 +194,8 @@ impl World {
         }
     }
 
-    /// Tells a node that a link has gone up or down. If a peer comes up with a new incarnation, the link to the old one
-    /// goes down first.
+    /// Tells a node that a link has gone up or down. If a peer comes up with a new incarnation, the link to its old
+    /// incarnation goes down first.
     fn report_link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
         let current = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
         let previous_incarnation = *current;
@@ -269,14 +271,14 @@ impl World {
     /// Triggers the plan lines that wait for this event. `before` says whether the event is about to happen or has just
     /// happened. Returns whether the node is still running afterwards.
     ///
-    /// Inlined because in nearly all cases it only tests one bit, and `event` need not even be constructed.
+    /// This function is inlined because it usually tests only one bit, and then `event` need not even be constructed.
     #[inline(always)]
     fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
     }
 
-    /// Runs the triggered plan lines. That is rare, and `trigger` is inlined in many places, so this part is kept out
-    /// of the hot path.
+    /// Runs the triggered plan lines. This is a separate function because it is rarely needed, and `trigger` is inlined
+    /// in many places.
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
@@ -500,7 +502,7 @@ impl World {
         }
         self.observe_disk_latency(id, latency);
         if self.listener.is_some() {
-            self.trace_write(id, incarnation, op, &action);
+            self.trace_disk_submitted(id, incarnation, op, &action);
         }
         let starts_now = self.processes[usize::from(id.0)].disk.submit(op, incarnation, action, latency);
         if starts_now {
@@ -523,7 +525,7 @@ impl World {
     /// the result.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
-        let entries_need_space =
+        let directory_entries_need_space =
             choose.chance(500_000, Stream::DirectorySpace, &[u64::from(id.0), u64::from(incarnation), op.0]);
         let process = &mut self.processes[usize::from(id.0)];
         if process.impairment.is_disk_blocked && !process.disk.is_read(op) {
@@ -542,7 +544,7 @@ impl World {
             }
             self.outcome.counters.count(Counter::DiskErrors);
             (action, next, Some(DiskError::Io))
-        } else if process.impairment.is_disk_full && process.disk.needs_space(op, entries_need_space) {
+        } else if process.impairment.is_disk_full && process.disk.needs_space(op, directory_entries_need_space) {
             let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
                 choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
@@ -600,8 +602,8 @@ impl World {
         match (fault, restart_after_disk_error) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
-                // A healed node always restarts. A healed node gets here if its disk failed while it was paused in the
-                // safety phase, and it has resumed in the liveness phase.
+                // Even a healed node can report a disk error: its disk failed during a pause in the safety phase, and
+                // the node resumed only in the liveness phase. A healed node must always restart.
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
@@ -613,7 +615,8 @@ impl World {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
-            // A leader stops itself if so many members report another state hash that no majority can share its hash.
+            // Members with the `Miscount` fault report wrong state hashes. The leader stops itself if the members that
+            // do not contradict its own hash are too few for a majority.
             (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }
@@ -701,7 +704,7 @@ impl World {
         [u64::from(id.0), u64::from(unsynced.incarnation), file, unsynced.offset]
     }
 
-    /// Whether this node is healed, so that no more faults are injected into it.
+    /// Whether this node is healed: the liveness phase has ended its faults, and no more are injected into it.
     pub(super) fn is_healed(&self, id: NodeId) -> bool {
         self.healed_nodes.contains(id)
     }

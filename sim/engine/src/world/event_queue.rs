@@ -1,4 +1,5 @@
-//! The event queue: a heap of (time, class, sequence) over a slab of payloads.
+//! The event queue. A heap orders small keys (time, class, sequence number). The payloads are stored apart, in the
+//! slots of a slab.
 //!
 //! Simulated time jumps from item to item. Cancelling is lazy: the payload leaves the slab at once, while its key stays
 //! in the heap and is skipped when it reaches the top. Items due at the same instant come out in the order of their
@@ -10,7 +11,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 /// The order of items that are due at the same instant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Class {
-    /// Messages released from a clogged link. They precede newer messages on the same link.
+    /// Messages that a clogged link has held back and now releases. They precede newer messages on the same link.
     Released = 0,
     /// Deliveries, completions, faults and client actions.
     Ready = 1,
@@ -18,8 +19,8 @@ pub enum Class {
     Turn = 2,
 }
 
-/// Identifies a scheduled item so that it can be cancelled. One word holds, from the most significant bits down: class,
-/// sequence number, and slot of the payload.
+/// Identifies a scheduled item so that it can be cancelled. The 64 bits hold the class (in the most significant bits),
+/// then the sequence number, and then the payload's slot in the slab.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Handle(u64);
 

@@ -5,14 +5,14 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Bytes by offset. No extent is empty, and no two overlap.
+/// The extents of a file: contiguous runs of written bytes, keyed by offset. No extent is empty, and no two overlap.
 #[derive(Clone, Debug, Default)]
 pub struct Extents {
     by_offset: BTreeMap<u64, Bytes>,
 }
 
 impl Extents {
-    /// Overwrites the range with `bytes`.
+    /// Writes `bytes` at `offset`, replacing what was there.
     pub fn write(&mut self, offset: u64, bytes: Bytes) {
         if !bytes.is_empty() {
             self.erase(offset, offset + bytes.len() as u64);

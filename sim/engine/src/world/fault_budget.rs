@@ -1,25 +1,31 @@
 //! The fault budget: tracks the position of journal records on every disk, and decides which records may be damaged.
 //!
 //! Damage is injected only where the protocol promises to survive it. The *stable members* are
-//! those that must make progress in the liveness phase. An *id slot* identifies one record of the log, and is stored
-//! apart from the record's body; an *identity slot* is a part of the identity file. The rules and their reasons:
+//! those that must make progress in the liveness phase. An *id slot* is a second copy of the header of one log record,
+//! and is stored apart from the record's body. An *identity slot* is something else: one of six copies of the node's
+//! state in the identity file. These are the rules and their reasons:
 //!
 //! 1. *Only damage that the node has promised to detect.* A record's body may rot once its id slot is durable: recovery
-//!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With eager seals a node
-//!    promises to acknowledge a batch only after the slot is durable, so the body may rot from the acknowledgement on,
-//!    whether or not the slot really exists. A durable slot may rot at any time.
-//!    Both the body and the slot of one record may rot, unless the slot becomes zeros: a bad body without a slot looks
-//!    like a torn write, and recovery cannot tell that the record was acknowledged.
-//! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
-//!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the liveness
-//!    phase, and everything else can be repaired from there. A disk is clean if it was never damaged. A damaged disk
-//!    becomes clean once its node has restarted, and has either found the disk complete or later reported that its
-//!    log and its state are complete again. So damage may move from node to node, and one node's repair may rely on
-//!    another node's repaired copy. Until they are repaired, damaged nodes answer *unknown*, so safety does not
-//!    depend on this rule. The simulator also checks that recovery finds no damage on a clean disk. If the
-//!    configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the cluster could stall:
-//!    one member enters a new epoch alone and then loses an entry of the previous epoch, and the others cannot commit
-//!    that entry without this member.
+//!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With the option
+//!    `Seal::Eager` (*eager seals*), a node must not acknowledge a batch before the slot is durable. So the body may
+//!    rot from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may rot at any
+//!    time. Both the body and the slot of one record may rot, unless the slot becomes zeros: a bad body without a slot
+//!    looks like a torn write, and recovery cannot tell that the record was acknowledged.
+//!
+//! 2. *A clean phase 1 quorum.* The stable members with a clean disk must contain a phase 1 quorum. Every phase 2
+//!    quorum intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the
+//!    liveness phase, and the other copies can be repaired from that copy.
+//!
+//!    A disk is clean if it was never damaged. A damaged disk becomes clean once its node has restarted, and has either
+//!    found the disk complete or later reported that its log and its state are complete again. So damage may move from
+//!    node to node, and one node's repair may rely on another node's repaired copy. Until they are repaired, damaged
+//!    nodes answer *unknown*, so safety does not depend on this rule. The simulator also checks that recovery finds no
+//!    damage on a clean disk.
+//!
+//!    If the configuration changes, the clean disks must contain a phase 2 quorum as well. Otherwise the cluster could
+//!    stall: one member enters a new epoch alone and then loses an entry of the previous epoch, and the others cannot
+//!    commit that entry without this member.
+//!
 //! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Each write covers three of the
 //!    six slots. The other three are copies of each other. So even if one of these copies is damaged, two identical
 //!    slots survive a crash during the write.
@@ -31,23 +37,26 @@
 //!    then that disk holds everything from before that epoch.
 //!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
-//!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
-//!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
-//!    goes undetected, a disk that has lied never counts as clean under rule 2. A disk does not rot while it lies. A
-//!    lie lasts for at most one incarnation. The lie begins after the node has taken part in the bootstrap and has made
-//!    its incarnation number durable, because the next incarnation must not use the same number (H14). The simulator
-//!    must not drop the data if the node has promised a view of its own since the lie began, because the node could
-//!    then lead that view twice.
+//!    can detect the loss. Therefore every phase 1 quorum must share with every phase 2 quorum a member whose disk
+//!    never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
+//!    goes undetected, a disk that has lied never counts as clean under rule 2. A disk does not rot while it lies.
 //!
-//! 6. *An old copy is restored only if either all peers or none would detect the restore.* A copy taken in the latest
-//!    incarnation is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that
-//!    was never used. An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse
-//!    would count the member's votes, and a peer that notices cannot undo those votes. Therefore every other running
-//!    member must have seen a later incarnation than the one that starts from the copy. A starting member remembers no
-//!    incarnations of its peers, so the simulator cuts the restored member's power before any other member starts. The
-//!    restored member then hears from every peer that it is outdated and never votes again, so its disk counts as lost
-//!    under rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any peer
-//!    before it serves a read.
+//!    A lie lasts for at most one incarnation. The lie begins after the node has taken part in the bootstrap and has
+//!    made its incarnation number durable, because the next incarnation must not use the same number (H14). If the node
+//!    has campaigned for a view since the lie began, the simulator must not drop the writes made during the lie. The
+//!    node would forget its promise for that view, and could then lead the view twice.
+//!
+//! 6. *An old copy of a disk is restored only if all peers would detect the restore, or if no peer would.* Restoring a
+//!    copy from the latest incarnation has the same effect as a lie, so rule 5 suffices: the next incarnation gets a
+//!    number that was never used.
+//!
+//!    An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would count the
+//!    member's votes, and a peer that notices cannot undo those votes. Therefore every other running member must have
+//!    seen a later incarnation than the one that starts from the copy. A peer forgets those incarnations when it
+//!    restarts, so the simulator cuts the restored member's power before any other member starts. Under these
+//!    conditions every peer rejects the restored member as outdated. That member never votes again, so its disk counts
+//!    as lost under rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any
+//!    peer before it serves a read.
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
 //!    quorums of every configuration that an operator asks for. The rules ignore a configuration once one of its
@@ -55,12 +64,12 @@
 //!    configuration decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
-//! with every record in them. Such damage could hit a record that rule 1 protects, so it is never applied to a file in
-//! which the slot of a record is missing or blank.
+//! with every record in them. Such damage could hit a record that rule 1 does not allow to rot, so it is never applied
+//! to a file in which the slot of a record is missing or blank.
 //!
-//! A whole log file may rot whenever rule 2 allows it, whatever its contents: the header rots too, so the file cannot
-//! be mistaken for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to
-//! the snapshot, so the node knows what it has lost.
+//! A whole log file may rot whenever rule 2 allows it, even if records lack slots: the header rots too, so the file
+//! cannot be mistaken for a shorter one. A snapshot may also rot whenever rule 2 allows it: the identity file still
+//! refers to the snapshot, so the node knows what it has lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) obeys only rule 1. All damage is still detectable, so nodes must
 //! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
@@ -104,7 +113,7 @@ pub struct FaultBudget {
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
     lying_disks: NodeSet,
-    /// Whether the plan contains rot, so that positions of records must be tracked.
+    /// Whether the positions of records are tracked. They are needed only if the scenario's plan contains rot.
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
     has_eager_seals: bool,
@@ -149,7 +158,7 @@ struct RecordLocation {
     is_slot_blank: bool,
 }
 
-/// Whether every phase 1 quorum and every phase 2 quorum have a common member outside `lying_disks`.
+/// Whether every phase 1 quorum shares with every phase 2 quorum a member that is not in `lying_disks`.
 pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeSet) -> bool {
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
@@ -260,7 +269,7 @@ impl FaultBudget {
         let tracks_records = self.tracks_records;
         let facts = durability.durable(action, |extent| {
             if tracks_records {
-                record_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
+                add_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
             }
         });
         for fact in &facts {
@@ -326,7 +335,8 @@ impl FaultBudget {
         self.damage_undetected.insert(id);
     }
 
-    /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to come back.
+    /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to become readable again. The budget counts
+    /// that change as new damage.
     pub(super) fn may_mend(&self, id: NodeId) -> bool {
         let disk = &self.disks[usize::from(id.0)];
         disk.before_lie.is_none() && !disk.is_rejected && self.keeps_clean_quorum_without(id)
@@ -337,7 +347,7 @@ impl FaultBudget {
         self.allows_excess_damage || bootstrapped && !self.stable_members.contains(id)
     }
 
-    /// Records that an empty disk joins the cluster.
+    /// Records that an empty disk joins the cluster. The disk counts as damaged until its log and state are complete.
     pub fn record_join(&mut self, id: NodeId) {
         self.stable_members = self.stable_members.with(id).intersection(self.stable_machines);
         self.disks[usize::from(id.0)] = DiskState::default();
@@ -380,9 +390,9 @@ impl FaultBudget {
         disk.copy = Some(disk.saved_state());
     }
 
-    /// Whether rule 6 allows this member to run on an old copy that its peers reject. The caller checks the rule's
-    /// conditions on the peers.
-    pub fn may_reject_old_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
+    /// Whether rule 6 allows this member to run on an old copy that its peers will reject. The caller must check the
+    /// rest of the rule: that every running peer has seen a later incarnation.
+    pub fn may_restore_outdated_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
         let is_quorum_alone =
             |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
         self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_quorum_alone)
@@ -426,8 +436,8 @@ impl FaultBudget {
         damage: Damage,
     ) -> RotTarget {
         let disk = &self.disks[usize::from(id.0)];
-        // A lying disk does not rot (rule 5). Nor does a rejected old copy, which must keep the record of its
-        // rejection.
+        // A lying disk does not rot (rule 5). A rejected old copy does not rot either, because it must still show
+        // that it was rejected.
         if disk.before_lie.is_some() || disk.is_rejected {
             return RotTarget::Forbidden;
         }
@@ -512,7 +522,7 @@ impl FaultBudget {
         others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), target.0, last]) as usize).copied()
     }
 
-    /// Whether both hold: seals are eager, and `record` is the position of the newest record on the disk of `id`.
+    /// Whether `record` is the position of the newest record on the disk of `id`. Always false without eager seals.
     pub(super) fn is_newest_sealed_eagerly(&self, id: NodeId, record: Option<usize>) -> bool {
         self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }
@@ -571,11 +581,11 @@ pub(super) enum RotTarget {
 
 /// Size of a snapshot's header in bytes.
 pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
-/// The number of bytes after a snapshot's header that rot at once.
+/// The number of bytes that one rot fault damages in a snapshot. These bytes always lie after the header.
 pub(super) const SNAPSHOT_ROT_BYTES: u64 = 64;
 
 /// Adds the location of a journal record, or of its id slot, to `records`.
-fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
+fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
     let (view, index, digest) = match *fact {
         Fact::Accepted { view, index, digest } => (view, index, digest),
         Fact::Committed { index, digest } => (View::ZERO, index, digest),

@@ -1,8 +1,8 @@
 //! Messages encoded as bytes, and the handling of damaged frames.
 //!
-//! Most runs pass messages on as values. In runs that encode messages, each message must decode to the value that was
-//! encoded. A damaged frame must never decode: its receiver cannot tell where the next frame begins, so it closes the
-//! connection and both ends start over.
+//! Most runs deliver messages as Rust values, without encoding them. In runs that do encode messages, each message must
+//! decode to the value that was encoded. A damaged frame must never decode. The receiver of such a frame cannot tell
+//! where the next frame begins, so the receiver closes the connection, and both ends start over.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{oracle::Oracle, outcome::Counter};

@@ -2,7 +2,7 @@
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
 //! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
-//! the replay fails, the checker searches for an order, and uses only the clients' observations. A few percent of the
+//! the replay fails, the checker searches for an order, using only the clients' observations. A few percent of the
 //! runs skip the replay and always search.
 
 use super::World;
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// The history positions of the operations that took effect, in log order.
+    /// The operations that took effect, in log order. Each is given by its position in the history.
     pub(super) fn execution_order(&mut self) -> Vec<usize> {
         let keyed = self.records.iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();

@@ -1,15 +1,17 @@
-//! Checks that a member which hears its leader neither starts nor supports an election.
+//! Checks that a member neither starts nor supports an election while it gets heartbeats from its leader.
 //!
 //! A member that breaks this rule deposes healthy leaders. The cluster recovers each time, so no other oracle notices.
-//! After a member has acknowledged a heartbeat, the member may suspect the leader only after one of these
+//! Once a member has acknowledged a heartbeat, it may suspect that the leader has failed only after one of these
 //! delays:
 //! - normally, an election timeout;
 //! - the reconnect timeout, if its link to the leader breaks;
 //! - three heartbeat intervals, if a client suggests an election.
 //!
-//! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
-//! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may support an
-//! election earlier, because its leader might be unable to commit. Such a member may start an election if the leader
+//! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. A heartbeat no
+//! longer binds the member once the member promises another view, begins a pre-vote, or stops.
+//!
+//! There are two exceptions for a member with an uncommitted batch, because its leader might be unable to commit. Such
+//! a member may support another member's election at any time. It may also start an election itself, if the leader
 //! repeats a proposal that has stayed uncommitted for two election timeouts.
 
 use crate::subject::AnyService;
@@ -24,7 +26,7 @@ pub struct LeaderContact {
     acknowledged: Option<Heartbeat>,
     /// The member's commit index, and the time since which the member has been stuck there. A heartbeat resets that
     /// time if the commit index has changed, or if the member has no uncommitted batch.
-    commit_index: (Index, Time),
+    commit_index_since: (Index, Time),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +48,8 @@ impl LeaderContact {
                 let (status, may_suspect_at) = (node.status(), now + options.election_timeout);
                 let has_uncommitted_batch = status.last > status.commit_index;
                 self.arriving = Some(Heartbeat { leader, arrived_at: now, may_suspect_at, has_uncommitted_batch });
-                if self.commit_index.0 != status.commit_index || !has_uncommitted_batch {
-                    self.commit_index = (status.commit_index, now);
+                if self.commit_index_since.0 != status.commit_index || !has_uncommitted_batch {
+                    self.commit_index_since = (status.commit_index, now);
                 }
             }
             Input::Peer { from, message: PeerMessage::Accept { index, .. } } => {
@@ -66,9 +68,10 @@ impl LeaderContact {
         }
     }
 
-    /// Waives the rule if the leader repeats the proposal that has been waiting for two election timeouts.
+    /// Allows an election if the leader repeats the first uncommitted proposal after the commit index has been stuck
+    /// for two election timeouts.
     fn on_proposal(&mut self, now: Time, options: &Options, from: NodeId, index: Index) {
-        let (commit_index, since) = self.commit_index;
+        let (commit_index, since) = self.commit_index_since;
         if index == commit_index.next() && now.since(since) >= options.election_timeout.times(2) {
             self.acknowledged.take_if(|last| last.leader == from);
         }

@@ -19,12 +19,12 @@ use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, j
 use std::mem;
 
 impl World {
-    /// The member that a target currently refers to. The parameter `it` is the member whose event triggered the plan
-    /// line.
-    pub(super) fn resolve(&self, target: Target, it: Option<NodeId>) -> Option<NodeId> {
+    /// The member that a target currently refers to. `triggering_member` is the member whose event triggered the line
+    /// of the scenario's plan.
+    pub(super) fn resolve(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),
-            Target::It => it,
+            Target::It => triggering_member,
             Target::Leader => {
                 let leading = self.processes.iter().filter_map(|process| Some((process.leading?, process.id)));
                 leading.max().map(|(_, node)| node)
@@ -40,7 +40,8 @@ impl World {
         }
     }
 
-    /// Restarts a node whose downtime is over. In the liveness phase, only healed nodes restart.
+    /// Restarts a node whose downtime is over. In the liveness phase, only healed nodes restart: those whose faults
+    /// that phase has ended.
     pub(super) fn restart_after_downtime(&mut self, node: NodeId, incarnation: IncarnationNumber) {
         let is_latest = self.processes[usize::from(node.0)].incarnation == incarnation;
         if is_latest && (self.phase == Phase::Safety || self.is_healed(node)) {
@@ -54,7 +55,7 @@ impl World {
         }
         self.outcome.counters.count(if is_power_loss { Counter::CrashesPower } else { Counter::CrashesProcess });
         if self.listener.is_some() {
-            self.trace(TraceEvent::Crashed { node: id, power: is_power_loss });
+            self.trace(TraceEvent::Crashed { node: id, lost_power: is_power_loss });
         }
         self.stop(id, is_power_loss, restart_after);
         true
@@ -75,15 +76,14 @@ impl World {
         }
     }
 
-    /// Ends the node's process and keeps its disk. Peers and clients are notified if only the process died, but not if
-    /// the machine lost power.
+    /// Ends the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
         self.drop_gateway(id, is_power_loss);
         let now = self.now();
         self.availability.on_stop(id, now);
         self.free_resources(id);
-        self.observe_stop();
+        self.observe_disturbance();
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
         (process.node, process.deadline) = (None, None);
@@ -111,7 +111,8 @@ impl World {
         self.schedule_after(restart_after, Scheduled::Start { node: id, incarnation });
     }
 
-    /// Decides the outcome of every unsynced write: by an override in the scenario, or by a keyed random choice.
+    /// Decides the outcome of every unsynced write: by an override in the scenario, or else by a random choice that is
+    /// derived from the seed and the write.
     fn lose_power(&mut self, id: NodeId) {
         let is_rolled_back = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
@@ -215,8 +216,9 @@ impl World {
         true
     }
 
-    /// Opens a node with the program version installed on its machine. If the data directory needs a newer version, the
-    /// simulated operator installs that version. Returns the node and the result of recovery.
+    /// Opens a node. In a scenario with upgrades, the node may run an older program version, chosen at random. If the
+    /// data directory needs a newer version, the simulated operator installs that version. Returns the node and the
+    /// result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let service = self.empty_service();
@@ -277,7 +279,7 @@ impl World {
         self.wake_gateway(id);
         self.availability.disturb(id, now);
         if self.listener.is_some() {
-            self.trace(TraceEvent::Resumed { end: Endpoint::Node(id) });
+            self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
         }
         let process = &mut self.processes[usize::from(id.0)];
         for item in mem::take(&mut process.deferred) {
@@ -293,7 +295,7 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         let was_paused = mem::replace(&mut client.paused, false);
         if was_paused && self.listener.is_some() {
-            self.trace(TraceEvent::Resumed { end: Endpoint::Client(client_id) });
+            self.trace(TraceEvent::Resumed { endpoint: Endpoint::Client(client_id) });
         }
         let client = &mut self.clients[usize::from(client_id)];
         for item in mem::take(&mut client.deferred) {

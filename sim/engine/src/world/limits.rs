@@ -1,4 +1,5 @@
-//! Records which [limits](crate::coverage::lowered) a run reaches, and tells the oracles what a lowered limit costs.
+//! Records which [limits](crate::coverage::lowered) a run reaches, and tells the oracles when a lowered limit may
+//! delay the cluster.
 
 use super::World;
 use crate::{
@@ -16,19 +17,19 @@ use iosdb_core::{
 use iosdb_store::Store;
 
 impl World {
-    /// The service of a member that has executed nothing.
+    /// The initial state of the replicated service, before any command is executed.
     pub(super) fn empty_service(&self) -> AnyService {
-        // The simulated operator tests the limit on key length: its inspection sends a longer key.
+        // To test the limit on key length, the simulated operator sends a longer key (see `inspection_requests`).
         let (key_bytes_max, quota_bytes) = (4 << 10, self.scenario.cluster.quota_bytes);
         let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
     }
 
-    /// Called when a member reports a limit. The time bounds of the availability oracle and the failover statistics
-    /// assume the default limits. So a lowered limit that costs time counts as a disturbance, like a slow link. The
-    /// disturbance applies to all members, because the limit delays the member's peers too. The liveness oracle makes
-    /// no such allowance.
+    /// Called when a member reports that it has reached a limit. The time bounds of the availability oracle assume the
+    /// default limits, and so do the failover statistics. So a lowered limit that causes delays counts as a
+    /// disturbance, like a slow link. The disturbance applies to all members, because the limit delays the member's
+    /// peers too. The liveness oracle makes no such allowance.
     pub(super) fn on_limit_reached(&mut self, limit: Limit) {
         self.outcome.marks.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
@@ -39,7 +40,7 @@ impl World {
         }
     }
 
-    /// Records the limits that a client has reached, as far as this request shows them.
+    /// Records a limit of the client if `request` shows that the client has reached that limit.
     pub(super) fn mark_request_limits(&mut self, request: &ClientRequest) {
         let cluster = &self.scenario.cluster;
         match request.body {
@@ -53,7 +54,7 @@ impl World {
         }
     }
 
-    /// Records the limits that the store has reached, as far as this response with events shows them.
+    /// Records a limit of the store if a response with watch events shows that the store has reached that limit.
     pub(super) fn mark_event_limits(&mut self, id: NodeId, response: &ClientResponse) {
         let ClientResponse::Events { from, next, payload, .. } = response else { return };
         sometimes!(self.outcome, RevisionFragmented, is_fragment(response));

@@ -1,5 +1,5 @@
 //! The liveness phase: the stable members are healed permanently, the others stay broken, and all
-//! work must finish.
+//! work must finish. The *stable* members are those that must complete all work in this phase.
 //!
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they keep sending. Their messages may
@@ -15,16 +15,16 @@
 //! The second part requires the following:
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
-//! - Every claim to the lock ends, and its key is deleted.
-//! - All stable members have executed everything that any of them had executed when the last client finished. This
-//!   requirement is waived if the leader is not a stable member, because such a leader may be cut off from some stable
-//!   members forever. The goal is fixed when the last client finishes, because keep-alives add new entries all the
-//!   time, and slower members would never catch up with a moving goal. The requirement is also waived if a log has
-//!   filled up, because the traffic of clients may then outrun every snapshot transfer.
+//! - Every claim (a client's attempt to get the lock) ends, and the claim's key is deleted.
+//! - All stable members have executed everything that any of them had executed when the last client finished. The goal
+//!   is fixed at that moment, because keep-alives add new entries all the time, and slower members would never catch up
+//!   with a moving goal. This requirement is waived if the leader is not a stable member, because such a leader may be
+//!   cut off from some stable members forever. It is also waived if a log has filled up, because the traffic of clients
+//!   may then force a new snapshot before any snapshot transfer can finish.
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
 //!   the same applied index.
 //!
-//! A calm stretch may follow (`calm.rs`).
+//! An optional last part of the run may follow, in which faults come one at a time (`calm.rs`).
 
 use super::{
     Phase, World, availability::is_log_full, client::Origin, event_queue::Class, process::Impairment,
@@ -106,7 +106,7 @@ impl World {
 
     /// Makes every client write and then read.
     pub(super) fn begin_final_operations(&mut self) {
-        self.name_cluster_after_removals();
+        self.tell_clients_cluster_id_after_removals();
         for client_id in 0..self.scenario.cluster.clients {
             self.resume_client(client_id);
             self.clients[usize::from(client_id)].final_operations_left = FINAL_OPERATIONS;
@@ -116,7 +116,7 @@ impl World {
 
     /// Tells clients the id of the cluster, if members were removed. After removals, a client may have too few working
     /// endpoints to identify the cluster by itself. A real operator would update the endpoints.
-    fn name_cluster_after_removals(&mut self) {
+    fn tell_clients_cluster_id_after_removals(&mut self) {
         let Some(ghost) = &self.ghost else { return };
         let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         if self.processes.iter().any(|process| ghost.is_removed(process.id))
@@ -157,7 +157,7 @@ impl World {
                 self.start(id);
             }
         }
-        // Brings up links whose notification was lost in a partition.
+        // Tell the nodes that their links are up, in case such a notification was lost in a partition.
         for id in nodes.iter() {
             self.restore_links(id);
         }
@@ -251,19 +251,19 @@ impl World {
     fn has_caught_up(&mut self) -> bool {
         let furthest = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
         let catch_up_index = *self.catch_up_index.get_or_insert(furthest);
-        self.has_outrun_snapshot
+        self.has_forced_snapshot
             || self.leader_may_be_cut_off()
             || self.stable_applied_indexes().all(|index| index >= catch_up_index)
     }
 
-    /// Records that a member replaces its snapshot because its log is full. A transfer of the old snapshot then has to
-    /// start over.
+    /// Sets `has_forced_snapshot` if `note` says that a member begins a new snapshot while its log is full. The new
+    /// snapshot replaces the old one, so a transfer of the old snapshot has to start over.
     #[inline]
     pub(super) fn observe_full_log(&mut self, id: NodeId, note: &Note) {
         if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)
             && let Some(node) = &self.processes[usize::from(id.0)].node
         {
-            self.has_outrun_snapshot |= is_log_full(node);
+            self.has_forced_snapshot |= is_log_full(node);
         }
     }
 

@@ -1,8 +1,8 @@
-//! Disks that lose data undetectably: disks that lie about syncs, and old copies of a data directory that are restored.
+//! Disks that lose data undetectably: disks that lie about syncs, and disks that are restored from an old copy.
 //!
 //! ```text
-//! lie      syncs are reported but not performed; a power loss in this incarnation undoes all writes since the lie
-//! copy     a copy of the directory is taken, with the contents that a reader of its files sees
+//! lie      syncs are reported but not performed; a power loss in this incarnation undoes all writes made while lying
+//! copy     the data directory is copied as another process would read it, including writes that are not synced
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
 //! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
@@ -88,7 +88,8 @@ impl World {
         true
     }
 
-    /// The incarnation of a running node, provided that its disk does not lie and is not an old copy.
+    /// The incarnation of a node whose disk may start to lie or be copied, and so may be rolled back later. Returns
+    /// `None` if the node is not running, or if its disk is lying already or is an old copy.
     fn incarnation_for_rollback(&self, id: NodeId) -> Option<Incarnation> {
         let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
         let node = node.as_ref().filter(|_| !disk.is_lying() && *disk_version == DiskVersion::Current);
@@ -104,8 +105,8 @@ impl World {
             && self.budget.may_lose_data_undetected(id)
             && !self.ghost().has_campaigned(id);
         let next = Incarnation(copied_in.0 + 1);
-        let will_be_rejected =
-            self.budget.may_reject_old_copy(id, self.is_bootstrapped()) && self.peers_saw_later_incarnation(id, next);
+        let will_be_rejected = self.budget.may_restore_outdated_copy(id, self.is_bootstrapped())
+            && self.peers_saw_later_incarnation(id, next);
         if !undetected && !will_be_rejected {
             self.outcome.counters.count(Counter::CopiesRefused);
             return false;
@@ -185,8 +186,8 @@ impl World {
         self.ghost.as_ref().is_some_and(|ghost| ghost.has_joined(id))
     }
 
-    /// Cuts the power of every other member that runs on an old copy, before `starting` starts. A starting member
-    /// remembers no incarnations of its peers, so that member could not reject an old copy.
+    /// Before the member `starting` starts, cuts the power of every other member that runs on an old copy. A member
+    /// that has just started remembers no incarnations of its peers, and therefore could not reject an old copy.
     pub(super) fn power_off_old_copies(&mut self, starting: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;

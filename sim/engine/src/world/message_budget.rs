@@ -1,7 +1,8 @@
-//! Limits the number of messages in the liveness phase, in proportion to the remaining work.
+//! Limits the number of messages in the liveness phase, in proportion to the remaining work. In that phase the *stable*
+//! members suffer no more faults, and must complete all work.
 //!
-//! Members have two reasons to send messages. The first is time: per heartbeat, every member may send a few
-//! messages to every other. The second is work. Each of these is one unit of work:
+//! Members have two reasons to send messages. The first is time: in each heartbeat interval, every member may send a
+//! few messages to every other member. The second is work. Each of the following is one unit of work:
 //! - an index that a stable member has yet to execute
 //! - a new index
 //! - a client operation
@@ -16,10 +17,10 @@ use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{Index, Time};
 
-/// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
-const MESSAGES_PER_REASON: u64 = 4;
-/// A fixed number of reasons that every run gets in addition. They pay for bringing up links and electing a leader.
-const REASONS_BASE: u64 = 20;
+/// Messages allowed per member for each heartbeat and for each unit of work.
+const MESSAGES_PER_UNIT: u64 = 4;
+/// Extra units of work that every run is granted, for bringing up links and electing a leader.
+const EXTRA_UNITS: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -37,7 +38,8 @@ pub(super) struct Progress {
     /// Proposals with which new leaders fill gaps in the log. These proposals might still be unexecuted when all
     /// clients are done.
     gap_proposals: u64,
-    /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
+    /// The highest index in any log. It may be above `highest_applied` when all work is done: a leader that is not a
+    /// stable member may still be proposing the remaining indexes of an epoch.
     last_index: Index,
 }
 
@@ -84,7 +86,7 @@ impl World {
         let gap_proposals = now.gap_proposals.saturating_sub(before.gap_proposals);
         let in_flight = now.last_index.0.saturating_sub(now.highest_applied.0);
         let work = catch_up_work + 2 * new_work + gap_proposals + in_flight;
-        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * heartbeats + work) + before.clogged_messages
+        MESSAGES_PER_UNIT * nodes * (EXTRA_UNITS + nodes * heartbeats + work) + before.clogged_messages
     }
 }
 

@@ -1,7 +1,8 @@
 //! Measures how much of a run's real time goes into checking.
 //!
-//! The clock is read before and after every check, which takes about as long as the check itself. So the runs of a
-//! sweep are not measured, only a few extra runs. The cost of reading the clock is measured beforehand and subtracted.
+//! The clock is read before and after every check, and these readings take about as long as the check itself. So only a
+//! few extra runs are measured, and not the runs of a sweep. The cost of reading the clock is measured beforehand and
+//! subtracted.
 
 use super::World;
 use crate::{ghost::Ghost, guard::run_catching_panics, scenario::Scenario};

@@ -7,10 +7,10 @@
 //! performed. The ghost, which checks the protocol's invariants, sees every output before it takes effect.
 //!
 //! A run has two phases. In the *safety phase* the scenario's plan runs and random faults are injected. In the
-//! *liveness phase* the *stable members* are healed permanently while the others keep their
-//! faults. The stable members must repair themselves without client traffic ([`silence`]). Then all operations that
-//! clients have begun, and a few new ones, must finish within limits on simulated time and on the number of events
-//! ([`liveness`]).
+//! *liveness phase* some members, called the *stable members* ([`fault_budget`]), are healed permanently, while the
+//! others keep their faults. The stable members must repair themselves without client traffic ([`silence`]). Then all
+//! operations that clients have begun, and a few new ones, must finish within limits on simulated time and on the
+//! number of events ([`liveness`]).
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -20,25 +20,25 @@
 //! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
-//! | [`client`], `client_driver`, `client_check` | clients, the loop around one step of a client, and its check |
+//! | [`client`], `client_driver`, `client_check` | clients, the loop around their steps, and the oracle `client` |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `store_clients`, `model_check` | clients that send all kinds of store requests; the comparison with a model |
-//! | `users`, `rights` | the users of clients, their administrator, and the oracle `rights` |
+//! | `users`, `rights` | user accounts, the client that administers them, and the oracle `rights` |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
 //! | [`trace_event`], `trace` | the trace of a run |
 //! | [`plan`], `faults` | triggers, and the effects of faults |
-//! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait on clogged links |
-//! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
+//! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
+//! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
 //! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
 //! | `leader_contact` | the check that no member starts or supports an election while it hears its leader |
-//! | `calm` | measured failovers and a long time without faults, at the end of the liveness phase |
+//! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `abstraction` | the cluster's state in an abstract form, without names, numbers and times |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
-//! | `audit`, `requested_changes` | counters and reports of members, and what operators learn about changes |
+//! | `audit`, `requested_changes` | checks of members' reports and of answers about configuration changes |
 //! | `backups`, `drills` | backups, and scripted tests on a separate cluster after the run |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
@@ -162,8 +162,9 @@ pub struct World {
     /// The highest index that a stable member had executed when the last client finished. All stable members must
     /// execute up to it.
     catch_up_index: Option<Index>,
-    /// Whether a full log has forced a new snapshot in the liveness phase.
-    has_outrun_snapshot: bool,
+    /// Whether a member has begun a new snapshot in the liveness phase because its log was full. A transfer of the old
+    /// snapshot then has to start over, so lagging members are not required to catch up.
+    has_forced_snapshot: bool,
     /// The counters of the message budget when the current part of the liveness phase began.
     phase_start: Progress,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
@@ -195,9 +196,10 @@ pub struct World {
     /// The latest backup or recovered state.
     latest_backup: Option<Backup>,
     requested_changes: RequestedChanges,
-    /// The number of events after which the next member is audited.
+    /// The next audit of a member is due when the run's event count reaches this number.
     next_audit_event: u64,
-    /// For `rebuilding.rs`: a recovery from the unsealed disks, as they were at the end of the safety phase.
+    /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
+    /// them first. (No member can start from a sealed disk.)
     unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
@@ -210,7 +212,7 @@ pub struct World {
     last_message_id: MessageId,
     /// Present in runs that are traced.
     listener: Option<Listener>,
-    /// The granularity at which protocol events are recorded in `moments`, if at all.
+    /// Which protocol events are recorded in `moments`. `None` if the run records no events.
     recording: Option<Recording>,
     moments: Vec<Moment>,
     /// Present in runs that measure the time spent in checks.
@@ -245,7 +247,7 @@ impl World {
         Self { subject: Some(subject), ..Self::default() }
     }
 
-    /// Runs a scenario and passes every trace event to `listener`, which is returned with the outcome.
+    /// Runs a scenario and calls `on_event` with `listener` for every trace event. Returns `listener` and the outcome.
     pub fn listen<L: 'static>(
         &mut self,
         scenario: &Scenario,
@@ -291,7 +293,7 @@ impl World {
     /// Like [`World::moments`], but returns only the events that nodes report about themselves. Also returns the run's
     /// outcome.
     pub fn steps(&mut self, scenario: &Scenario) -> (Vec<Moment>, Outcome) {
-        self.record_run(scenario, Recording::Steps)
+        self.record_run(scenario, Recording::TraceEvents)
     }
 
     fn record_run(&mut self, scenario: &Scenario, recording: Recording) -> (Vec<Moment>, Outcome) {
@@ -317,7 +319,7 @@ impl World {
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
         self.healed_nodes = NodeSet::EMPTY;
-        (self.catch_up_index, self.has_outrun_snapshot) = (None, false);
+        (self.catch_up_index, self.has_forced_snapshot) = (None, false);
         self.phase_start = Progress::default();
         self.settles_at = None;
         self.queue.clear();

@@ -2,14 +2,14 @@
 //!
 //! The model executes a batch as soon as any member has executed it. That member reports the log time of the batch,
 //! and the session and sequence number of each request that took effect. The ghost checks these reports. The payload of
-//! a request is recorded when it arrives at a member, so the model sees the requests of every kind of client.
+//! a request is recorded when the request arrives at a member, so the model sees the requests of every kind of client.
 //!
 //! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
 //! log up to the index that the member has applied:
 //! - The reply to a write is the reply of the write's only execution, or the brief form of that reply.
-//! - A member evaluates a read, or decides whether to admit a write, in the same step in which it answers. So the
-//!   member uses one of the states that it had during that step. The oracle `read` checks that this state is recent
-//!   enough.
+//! - A member evaluates a read, or decides whether to admit a write (quota and alarms), in the same step in which it
+//!   answers. So the member uses one of the states that it had during that step. The oracle `read` checks that this
+//!   state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
 use super::{World, etcd::is_gateway, undo};
@@ -36,11 +36,11 @@ pub struct ModelCheck {
     /// The state after each batch, in the order of the log. In runs with users, also the state before each request.
     states: Vec<(Index, State)>,
     pub writes: BTreeMap<WriteKey, Write>,
-    /// The scope of each request that an undo has sent.
+    /// For the payload of each request that belongs to an undo: the scope of that undo.
     pub undo_scopes: BTreeMap<Bytes, Scope>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
-    /// For each batch, the leader's time of day at the first proposal.
+    /// For each batch, the leader's time of day when the batch was first proposed.
     pub proposal_times: BTreeMap<Digest, UnixTime>,
 }
 
@@ -50,10 +50,10 @@ pub struct Write {
     /// The callers of all attempts of the write.
     pub callers: Vec<Caller>,
     /// Whether the first attempt came from a gateway.
-    is_relayed: bool,
+    is_from_gateway: bool,
     /// Whether the request has reached a member whose state allowed admitting it.
-    is_admitted: bool,
-    /// The revision and the reply of its execution.
+    is_admissible: bool,
+    /// The revision and the reply that the model computed when it executed the write.
     pub result: Option<(Revision, Vec<u8>)>,
 }
 
@@ -117,8 +117,9 @@ impl World {
         }
         match &request.body {
             Body::Write { session, sequence, payload, .. } => {
-                let (callers, is_relayed) = (Vec::new(), is_gateway(*connection));
-                let new = || Write { request: payload.clone(), callers, is_relayed, is_admitted: false, result: None };
+                let (callers, is_from_gateway) = (Vec::new(), is_gateway(*connection));
+                let new =
+                    || Write { request: payload.clone(), callers, is_from_gateway, is_admissible: false, result: None };
                 let entry = self.model_check.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
                 if !entry.callers.contains(&request.caller) {
                     entry.callers.push(request.caller.clone());
@@ -132,8 +133,8 @@ impl World {
         StepStart { applied, write }
     }
 
-    /// Advances the model by the outputs of a step, and checks the outputs against the model. Outputs that a crash
-    /// drops later count too, because the member did compute them, and other members must compute the same.
+    /// Advances the model by the outputs of a step, and checks the outputs against the model. An output is checked
+    /// even if a crash drops it later, because the member did compute it, and other members must compute the same.
     #[inline]
     pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
         if self.subject.is_none()
@@ -154,14 +155,15 @@ impl World {
         if let Some(key) = start.write {
             let Write { request, callers, .. } = &self.model_check.writes[&key];
             let admits = |state: &State| match self.model_check.model.refusal(state, request) {
-                // An unauthorized caller must not learn whether the write fits into the quota.
+                // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
+                // such a caller's write although the store is full.
                 Some(Refusal::Full { .. }) => {
                     callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
                 }
                 refusal => refusal.is_none(),
             };
-            let is_admitted = self.model_check.states_during(applied_range).any(admits);
-            self.model_check.writes.entry(key).and_modify(|write| write.is_admitted |= is_admitted);
+            let is_admissible = self.model_check.states_during(applied_range).any(admits);
+            self.model_check.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
         }
         if applied_range.1 > self.model_check.last_index() {
             self.execute_batches(id, outputs)?;
@@ -226,15 +228,15 @@ impl World {
             model.begin_batch(log_time, history_bytes);
         }
         for (position, key @ (session, sequence)) in requests {
-            let Some(write) = writes.get_mut(key).filter(|write| write.is_admitted) else {
+            let Some(write) = writes.get_mut(key).filter(|write| write.is_admissible) else {
                 return Err(format!("executes request {sequence} of {session}, which no member was allowed to admit"));
             };
             if self.scenario.workload.users {
                 states.push((index, model.state().clone()));
             }
-            let client_session = Some(*session).filter(|_| !write.is_relayed);
+            let client_session = Some(*session).filter(|_| !write.is_from_gateway);
             let Some(caller) =
-                self.rights.executor((model.state(), index), client_session, &write.callers, &write.request)
+                self.rights.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
             else {
                 let (request, callers) = (List::<Operation<'_>>::new(&write.request), &write.callers);
                 let text = format!("{id} executes {request:?} at {index} against the rights of {callers:?}");
@@ -269,7 +271,8 @@ impl World {
         applied_range: (Index, Index),
     ) -> Result<(), String> {
         let check = &self.model_check;
-        // Responses to unknown requests, and to writes that never took effect, are skipped here: the ghost checks them.
+        // The ghost checks responses to unknown requests and to writes that never took effect, so they are skipped
+        // here.
         match response {
             ClientResponse::Written { session, sequence, revision, payload } => {
                 let Some(Write { request, result: Some(expected), .. }) = check.writes.get(&(*session, *sequence))
@@ -320,7 +323,7 @@ impl World {
     fn check_state(&self, id: NodeId, applied: Index) -> Result<(), String> {
         let node = self.processes[usize::from(id.0)].node.as_ref();
         // Two cases are skipped. A member at index 0 may have lost its state. A state that was restored from a backup
-        // has no revision until the start entry is applied.
+        // has no revision until the start entry, the batch that starts the restored cluster, is applied.
         let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());
         let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
         let difference = self.model_check.states_during((applied, applied)).find_map(|state| {

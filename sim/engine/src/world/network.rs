@@ -9,10 +9,10 @@
 //! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.
 //!
-//! Blocks (partitions, isolations, cuts, clogs) may overlap and recur. Each ends on its own. Every block except a
-//! clog loses the messages that are sent on its links. A message on a clogged link waits at the receiving end: the code
-//! that takes the message off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it
-//! waits.
+//! A *block* is a fault that stops the traffic on a set of links: a partition, an isolation, a cut or a clog. Blocks
+//! may overlap and recur, and each ends independently of the others. A *clog* delays the messages that are sent on its
+//! links; every other block loses them. A message on a clogged link waits at the receiving end: the code that takes the
+//! message off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it waits.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -28,9 +28,11 @@ use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
 /// two random decisions.
 const ATTEMPT_COUNTERS: usize = 1 << 12;
 
-/// The fields of a message from which random decisions are derived, and against which overrides are matched.
+/// The fields of a message from which random decisions are derived. They are also matched against the scenario's
+/// *overrides*, which prescribe that certain messages are dropped, delayed or duplicated.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageKey {
+    /// The message's kind, view and index.
     pub subject: Subject,
     /// Distinguishes messages with equal subjects, for example by a heartbeat's round or a request's number.
     pub number: u64,
@@ -64,7 +66,7 @@ pub struct BlockId(pub usize);
 struct Block {
     id: BlockId,
     /// Whether the block delays messages instead of losing them.
-    clogs: bool,
+    is_clog: bool,
     /// False between two occurrences of a recurring block.
     is_active: bool,
     /// The positions of its links in `Network::links`.
@@ -77,12 +79,12 @@ struct Link {
     last_arrival: Time,
     in_flight: u16,
     /// The number of active blocks that lose this link's messages.
-    blocks: u16,
+    lossy_blocks: u16,
     /// The number of active blocks that delay this link's messages.
     clogs: u16,
     /// Additional delay because other links have priority.
     priority_delay: Span,
-    /// Whether the link works without faults because the liveness phase has begun.
+    /// Whether the link works without faults for the rest of the run. See [`Network::heal_permanently`].
     is_healed: bool,
 }
 
@@ -110,6 +112,7 @@ pub struct Network {
     member_settings: Links,
     client_settings: Links,
     links: Vec<Link>,
+    /// For each member, the additional delay of every message that the member sends or receives.
     slowdowns: Vec<Span>,
     order: Order,
     /// How many times priorities have been assigned.
@@ -181,7 +184,8 @@ impl Network {
         }
     }
 
-    /// Decides whether and when one message arrives. If an override applies, its entry in `used` is set to true.
+    /// Decides whether and when one message arrives. `used` has one flag for each override of the scenario. If an
+    /// override applies to this message, its flag is set.
     pub fn send(
         &mut self,
         now: Time,
@@ -193,7 +197,7 @@ impl Network {
         let position = self.position(from, to);
         let effect = self.override_effect(from, to, key.subject, used);
         let link = self.links[position];
-        if link.blocks > 0 && !link.is_healed {
+        if link.lossy_blocks > 0 && !link.is_healed {
             counters.count(Counter::MessagesCutOff);
             return Arrivals::default();
         }
@@ -230,7 +234,7 @@ impl Network {
     /// Whether messages from `from` to `to` are currently lost.
     pub fn is_blocked(&self, from: u8, to: u8) -> bool {
         let link = &self.links[self.position(from, to)];
-        link.blocks > 0 && !link.is_healed
+        link.lossy_blocks > 0 && !link.is_healed
     }
 
     /// Whether messages from `from` to `to` currently have to wait.
@@ -265,11 +269,11 @@ impl Network {
         delayed.map(|(position, link)| (self.link(position as u16), link.priority_delay))
     }
 
-    /// Begins to block links, given as pairs of sender and receiver. If `clogs` is true, the block delays messages
+    /// Begins to block links, given as pairs of sender and receiver. If `is_clog` is true, the block delays messages
     /// instead of losing them.
-    pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], clogs: bool) {
+    pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], is_clog: bool) {
         let links = links.iter().map(|(from, to)| self.position(*from, *to) as u16).collect();
-        self.blocks.push(Block { id, clogs, is_active: false, links });
+        self.blocks.push(Block { id, is_clog, is_active: false, links });
         self.set_active(id, true);
     }
 
@@ -280,20 +284,21 @@ impl Network {
             block.is_active = is_active;
             for link in &block.links {
                 let link = &mut self.links[usize::from(*link)];
-                let count = if block.clogs { &mut link.clogs } else { &mut link.blocks };
+                let count = if block.is_clog { &mut link.clogs } else { &mut link.lossy_blocks };
                 *count = if is_active { *count + 1 } else { *count - 1 };
             }
         }
         true
     }
 
+    /// Whether any clog has begun and not ended. A recurring clog counts between its occurrences too.
     pub fn has_clogged_link(&self) -> bool {
-        self.blocks.iter().any(|block| block.clogs)
+        self.blocks.iter().any(|block| block.is_clog)
     }
 
     /// Whether a block delays messages instead of losing them.
     pub fn clogs(&self, id: BlockId) -> bool {
-        self.blocks.iter().any(|block| block.id == id && block.clogs)
+        self.blocks.iter().any(|block| block.id == id && block.is_clog)
     }
 
     /// The links of a block, as pairs of sender and receiver.
@@ -302,6 +307,7 @@ impl Network {
         links.map(|link| self.link(*link))
     }
 
+    /// The sender and the receiver of the link at this position in `links`.
     fn link(&self, position: u16) -> (u8, u8) {
         ((position / u16::from(self.endpoint_count)) as u8, (position % u16::from(self.endpoint_count)) as u8)
     }
@@ -315,7 +321,7 @@ impl Network {
     /// Ends all blocks.
     pub fn heal(&mut self) {
         self.blocks.clear();
-        self.links.iter_mut().for_each(|link| (link.blocks, link.clogs) = (0, 0));
+        self.links.iter_mut().for_each(|link| (link.lossy_blocks, link.clogs) = (0, 0));
     }
 
     /// Delays every message from and to a node by this much.
@@ -323,10 +329,12 @@ impl Network {
         self.slowdowns[usize::from(node.0)] = by;
     }
 
-    /// Permanently heals the links among `nodes` and the links of all clients. Also removes the overrides and queue
-    /// limits of all links. An unhealed link may keep losing messages, but it must not always lose the same kinds of
-    /// message. For example, if heartbeats kept a short queue full, the leader would stay in office while all its other
-    /// messages were lost. No protocol can make progress under such conditions.
+    /// Permanently heals the links among `nodes` and the links of all clients.
+    ///
+    /// Also removes the overrides and queue limits of all links, even of those that are not healed. Such a link may
+    /// keep losing messages, but it must not always lose the same kinds of message. For example, if heartbeats kept a
+    /// short queue full, the leader would keep leading while all its other messages were lost. No protocol can make
+    /// progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.endpoint_count {
             for to in 0..self.endpoint_count {
@@ -391,7 +399,7 @@ impl Network {
     ) -> Arrivals {
         let (position, choose) = (self.position(from, to), self.choose);
         let link = self.links[position];
-        let slowdown = if link.is_healed { Span::ZERO } else { self.extra_delay(from) + self.extra_delay(to) };
+        let slowdown = if link.is_healed { Span::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
         let settings = self.settings(from, to).clone();
         let is_healed = link.is_healed;
         let chance = |ppm: u32, stream| !is_healed && choose.chance(ppm, stream, &[key]);
@@ -446,11 +454,12 @@ impl Network {
             counters.count(Counter::MessagesDuplicated);
             arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slowdown);
         }
+        // Between members, a late message is an additional copy. The original still arrives on time.
         arrivals.times[2] = late_delay.map(|late_delay| now + late_delay);
         arrivals
     }
 
-    fn extra_delay(&self, end: u8) -> Span {
+    fn slowdown_of(&self, end: u8) -> Span {
         self.slowdowns.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
     }
 }

@@ -5,9 +5,9 @@ use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
 
 impl World {
-    /// Checks that a leader proposes a recovered entry only within its own window. Beyond the window, the leader might
-    /// not know where its epoch ends. The ghost's window check cannot detect such a proposal, because the index was in
-    /// the window of an earlier leader.
+    /// Checks that a leader proposes an entry that it recovered in phase 1 only if the index is within the leader's own
+    /// window. Beyond the window, the leader might not know where its epoch ends. The ghost's window check cannot
+    /// detect such a proposal, because the index was in the window of an earlier leader.
     pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };
         let limit = node.status().commit_index.plus(node.configuration().window());

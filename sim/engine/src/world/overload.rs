@@ -8,12 +8,13 @@
 //! | `amplification` | a leader logs a large request once, and no link carries more than a few copies of the requests |
 //! | `memory` | no send buffer overflows, and under steady overload a leader's queue has a bounded drain time |
 //!
-//! Goodput counts only the writes that are executed before their clients time out.
+//! Goodput counts only the writes that are executed before their clients time out. The *bottleneck* is the link, disk
+//! or processor that limits a leader's writes. Every *rate* is in bytes per second.
 //!
 //! These oracles apply to runs that have a `load` line and in which no message is lost, late or duplicated. The other
 //! plan lines may only throttle a resource, crash a member, change the members or disconnect a client. After a crash,
-//! load is not the only disturbance, so `stability` and `goodput` are no longer checked. All times are in election
-//! timeouts, so that sizes and rates can be scaled.
+//! load is not the only disturbance, so `stability` and `goodput` are no longer checked. All time limits are multiples
+//! of the election timeout, so the same limits hold if a scenario scales its sizes and rates.
 
 use super::{
     Phase, World,
@@ -40,10 +41,11 @@ const MEASURED_TIMEOUTS: u64 = 8;
 /// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
 const RESUME_TIMEOUTS: u64 = 10;
 /// Under steady overload, a leader's queue may hold at most this many election timeouts of work. This is twice
-/// `DELAY_MAX` in `core/src/replica/admission.rs`, because the leader can overestimate its rate by a factor of two: it
-/// measures whole batches, and as few as two may be in flight.
+/// `DELAY_MAX` in `core/src/replica/admission.rs`, because the leader can overestimate the bottleneck's rate by a
+/// factor of two: the leader measures whole batches, and as few as two batches may be in flight.
 const QUEUED_TIMEOUTS: u64 = 8;
-/// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
+/// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
+/// `core/src/replica/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
 /// The `amplification` oracle ignores frames and requests below this size: they may be resent any number of times.
 const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
@@ -57,9 +59,10 @@ pub(super) struct Overload {
     applies: bool,
     next_sample: Time,
     has_load_begun: bool,
-    /// Whether a member has stopped, or the cluster has lost its leader because of a throttled disk or link.
-    has_crashed: bool,
-    /// The most recent view whose leader opened its window, and when it did so.
+    /// Whether something other than load has disturbed the cluster: a member has stopped, or a throttled disk or link
+    /// has caused an election.
+    has_other_disturbance: bool,
+    /// The most recent view whose leader began to accept requests (`Note::WindowOpened`), and when that happened.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
     capacity_changed_at: Option<Time>,
@@ -67,12 +70,12 @@ pub(super) struct Overload {
     heartbeats_late_until: Time,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
-    /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
-    load: (Time, u64, u64),
-    /// Three byte totals of the writes from `load` lines: all offered writes, those that have ended, and those that a
-    /// leader executed while their client still waited.
+    load: LatestLoad,
+    /// The bytes of all writes that `load` lines have offered.
     offered_bytes: u64,
+    /// The bytes of the offered writes that have ended, with or without success.
     ended_bytes: u64,
+    /// The bytes of the offered writes that a leader executed while their client still waited.
     goodput_bytes: u64,
     measurement: Option<Measurement>,
     bursts: Bursts,
@@ -84,12 +87,23 @@ pub(super) struct Overload {
     distinct_bytes: u64,
     /// The digests of the proposed batches.
     batches: BTreeSet<Digest>,
-    /// The large requests of those batches, each paired with the view that put it into a batch.
+    /// The large requests of the proposed batches, each paired with the view whose leader put the request into a batch.
     logged_requests: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
     link_bytes: BTreeMap<(NodeId, NodeId), u64>,
     /// Bytes of large requests that clients have sent.
     client_bytes: u64,
+}
+
+/// The `load` line that began last.
+#[derive(Clone, Copy, Debug, Default)]
+struct LatestLoad {
+    /// When this load and all earlier loads will have ended.
+    end: Time,
+    /// The offered bytes per second.
+    rate: u64,
+    /// The size of each written value.
+    value_bytes: u64,
 }
 
 /// A goodput measurement over a period of uninterrupted overload.
@@ -103,21 +117,22 @@ struct Measurement {
     capacity: u64,
     /// Bytes of snapshots that each disk has read or written since `from`.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The minimum size of the leader's queue during the second half of the measurement. Taking the minimum keeps short
-    /// bursts from counting.
+    /// The minimum size of the leader's queue during the second half of the measurement. The minimum is used so that
+    /// short bursts do not count.
     min_queued_bytes: u64,
 }
 
 /// The bursts that a leader has admitted. If a client moves from a follower to the leader, all pending writes of that
-/// client arrive at once. A queue that is not congested yet admits all these writes.
+/// client arrive at once. If the leader's queue is not congested yet, the leader admits all these writes. So the
+/// `memory` oracle allows the queue to be larger by the size of the bursts.
 #[derive(Debug, Default)]
 struct Bursts {
     /// The size of the leader's queue at the previous sample.
     queued_bytes: u64,
     /// When the queue was last so short that it might not have been congested.
     short_queue_at: Time,
-    /// The total size of the bursts: the growth of the queue, while it was not congested, beyond what the offered load
-    /// explains.
+    /// The total size of the bursts. While the queue is not congested, any growth that exceeds the offered load counts
+    /// as a burst.
     bytes: u64,
 }
 
@@ -209,8 +224,8 @@ impl World {
     /// Records the start of a load.
     pub(super) fn observe_load(&mut self, Writes { writes, value, over }: Writes) {
         let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
-        let end = self.overload.load.0.max(self.now() + over);
-        self.overload.load = (end, rate.unwrap_or(0) as u64, value.into());
+        let end = self.overload.load.end.max(self.now() + over);
+        self.overload.load = LatestLoad { end, rate: rate.unwrap_or(0) as u64, value_bytes: value.into() };
         self.overload.offered_bytes += u64::from(writes) * u64::from(value);
         (self.overload.has_load_begun, self.overload.backlog) = (true, Backlog::Growing);
     }
@@ -221,14 +236,15 @@ impl World {
         self.overload.capacity_changed_at = Some(self.now());
     }
 
-    /// Records that a member has stopped, or has stepped down because of a fault.
-    pub(super) fn observe_stop(&mut self) {
-        self.overload.has_crashed = true;
+    /// Records that a member has stopped, or that a throttled disk or link has caused an election.
+    pub(super) fn observe_disturbance(&mut self) {
+        self.overload.has_other_disturbance = true;
         self.observe_capacity_change();
     }
 
-    /// Records when the send buffer of a link will be empty. After a throttle begins, the link's send window still
-    /// reflects the earlier bandwidth. So the sender may fill the buffer with bytes that no heartbeat can overtake.
+    /// Records when the send buffer of a link will be empty. Just after a link is throttled, the sender's flow control
+    /// still assumes the earlier bandwidth. So the sender may fill the buffer, and heartbeats must wait behind those
+    /// bytes. An election that results from such a delay is not a violation.
     pub(super) fn observe_send_buffer(&mut self, (from, to): (u8, u8), drained_at: Time) {
         let is_throttled = |end: u8| self.processes[usize::from(end)].impairment.bandwidth > 0;
         if drained_at.since(self.now()) > Span(self.timeouts(1).0 / 2)
@@ -262,8 +278,8 @@ impl World {
 
     /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and no member stopped.
     fn is_load_the_only_disturbance(&self) -> bool {
-        let Overload { has_load_begun, has_crashed, leader_view, .. } = &self.overload;
-        self.checks_overload() && *has_load_begun && !has_crashed && leader_view.is_some()
+        let Overload { has_load_begun, has_other_disturbance, leader_view, .. } = &self.overload;
+        self.checks_overload() && *has_load_begun && !has_other_disturbance && leader_view.is_some()
     }
 
     #[inline]
@@ -290,20 +306,20 @@ impl World {
             Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
             // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
             Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => {
-                return self.observe_stop();
+                return self.observe_disturbance();
             }
             Note::Candidate { .. } | Note::SteppedDown { why: StepDown::NoQuorum, .. }
                 if self.now() < self.overload.heartbeats_late_until =>
             {
-                return self.observe_stop();
+                return self.observe_disturbance();
             }
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 view
             }
             _ => return,
         };
-        // Two kinds of election are not violations: the one that begins a new epoch, and those that competing
-        // candidates start within one election timeout after a leader opened its window.
+        // Two kinds of election are not violations: the first election of a new epoch, and an election that a
+        // competing candidate starts within one election timeout after a leader began to accept requests.
         let is_settled =
             |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
         if self.overload.leader_view.is_some_and(is_settled) {
@@ -343,10 +359,12 @@ impl World {
                     self.report_violation(Oracle::Amplification, text);
                 }
             }
-            // As in `check_request`: clients repeat their requests until the follower notices that its leader is gone.
+            // These forwards do not count, because clients repeat their requests until the follower notices that its
+            // leader is gone. `check_request` makes the same exception.
             PeerMessage::Forward { .. } if self.has_just_stepped_down(to) => return,
             PeerMessage::Forward { batch, .. } => self.overload.observe_requests(batch),
-            // A thrifty leader that is a phase 2 quorum by itself sends no `Accept`.
+            // A thrifty leader sends a batch only to a phase 2 quorum. If the leader is such a quorum by itself, it
+            // sends no `Accept`, and the requests first appear in `Entries`.
             PeerMessage::Entries { entries, .. } => {
                 entries.iter().for_each(|(_, batch)| self.overload.observe_requests(batch));
             }
@@ -359,7 +377,7 @@ impl World {
         self.outcome.checks.count(Oracle::Amplification);
         let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
-        // If a leader needs no other member, an executed request might cross the link only inside a snapshot.
+        // If a leader is a quorum by itself, an executed request might cross the link only inside a snapshot.
         // `distinct_bytes` does not count such requests, so the goodput is used if it is larger.
         let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes.max(self.overload.goodput_bytes));
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
@@ -369,15 +387,15 @@ impl World {
         }
     }
 
-    /// Adds a client's request of size `bytes` to the total if it is large, and checks that total. The limit allows a
-    /// client to try each member, and to try each again after a refusal. A request to a member that knows no leader
-    /// does not count: clients repeat such a request as long as the election takes, and the `client` oracle checks
-    /// their backoff.
+    /// If a client's request is large, adds its size to `client_bytes`, and checks that total against a limit. The
+    /// limit allows a client to try each member, and to try each again after a refusal. A request to a member that
+    /// knows no leader does not count: clients repeat such a request as long as the election takes, and the `client`
+    /// oracle checks their backoff.
     pub(super) fn check_request(&mut self, to: NodeId, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE_BYTES && self.has_leader(to) {
             self.overload.client_bytes += bytes;
-            let Overload { client_bytes, offered_bytes, has_crashed, .. } = self.overload;
-            if !has_crashed
+            let Overload { client_bytes, offered_bytes, has_other_disturbance, .. } = self.overload;
+            if !has_other_disturbance
                 && u64::from(self.scenario.workload.value) < LARGE_BYTES / 8
                 && client_bytes > 2 * COPIES_MAX * offered_bytes
             {
@@ -430,7 +448,9 @@ impl World {
 
     fn check_queue(&mut self, leader: NodeId, queued_bytes: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
-        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate) + self.overload.load.2 + self.overload.bursts.bytes;
+        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate)
+            + self.overload.load.value_bytes
+            + self.overload.bursts.bytes;
         if queued_bytes > budget {
             let text = format!("{leader} queues {queued_bytes} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
@@ -469,7 +489,7 @@ impl World {
     }
 
     fn check_goodput(&mut self, interval: Span) {
-        let (now, (end, load_rate, value_bytes), goodput_bytes) =
+        let (now, LatestLoad { end, rate: load_rate, value_bytes }, goodput_bytes) =
             (self.now(), self.overload.load, self.overload.goodput_bytes);
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
         let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(leader)));
@@ -528,7 +548,7 @@ impl World {
         let quorums = self.latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.overload.backlog {
-            Backlog::Growing if now >= self.overload.load.0 && !is_throttled && can_serve => {
+            Backlog::Growing if now >= self.overload.load.end && !is_throttled && can_serve => {
                 let (bytes, drain_time) = self.backlog();
                 let until = now + self.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
                 self.overload.backlog = Backlog::Draining { since: now, until, bytes };
@@ -547,14 +567,14 @@ impl World {
         }
     }
 
-    /// The bytes that are left to move, and the time that the bottleneck needs for them. Writes that have timed out do
+    /// The size of the backlog in bytes, and the time in which the bottleneck drains it. Writes that have timed out do
     /// not count. After a crash, the executed writes count too: the quorum may need a lagging member, which must first
     /// receive all these writes as entries or as a snapshot.
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
-        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_crashed, .. } = self.overload;
+        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_other_disturbance, .. } = self.overload;
         let (waiting_bytes, catch_up_bytes) =
-            (offered_bytes.saturating_sub(ended_bytes), if has_crashed { goodput_bytes } else { 0 });
+            (offered_bytes.saturating_sub(ended_bytes), if has_other_disturbance { goodput_bytes } else { 0 });
         (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
     }
 

@@ -1,8 +1,8 @@
-//! Triggers of the fault plan: keeps the lines that wait for an event and finds the lines that a given event triggers.
+//! Finds the lines of a scenario's fault plan that a given event triggers.
 //!
-//! A line acts at most once. This module keeps the lines that wait for a protocol event or for the end of a client's
-//! operation. Lines that wait for a point in time are items of the event queue instead. Most events trigger nothing, so
-//! the first check is a single bit test.
+//! Each line of the plan has a condition and an action, and acts at most once. This module keeps the lines that wait
+//! for a protocol event or for the end of a client's operation. Lines that wait for a point in time are items of the
+//! event queue instead. Most events trigger nothing, so [`Plan::wants`] rules them out with a single bit test.
 
 use crate::scenario::{Condition, EventKind, Line, NodeSelector, Trigger};
 use iosdb_core::{Index, NodeId, View};
@@ -15,7 +15,7 @@ pub struct ProtocolEvent {
     pub node: NodeId,
     pub view: Option<View>,
     pub index: Option<Index>,
-    /// The other end, if the event is about a message.
+    /// If the event is about a message: the node at the other end of the link.
     pub peer: Option<NodeId>,
 }
 
@@ -45,8 +45,8 @@ pub struct Plan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Recording {
     Everything,
-    /// Only events that nodes report about themselves ([`EventKind::is_step`]).
-    Steps,
+    /// Only events that nodes report about themselves ([`EventKind::is_trace_event`]).
+    TraceEvents,
 }
 
 impl Recording {
@@ -54,7 +54,7 @@ impl Recording {
     fn bits(self) -> u128 {
         match self {
             Recording::Everything => u128::MAX,
-            Recording::Steps => u128::MAX << EventKind::FIRST_STEP,
+            Recording::TraceEvents => u128::MAX << EventKind::FIRST_TRACE_EVENT,
         }
     }
 }

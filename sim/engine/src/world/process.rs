@@ -11,8 +11,8 @@ use super::{
 use crate::subject::AnyService;
 use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
 
-/// At most this many items wait for a paused node; further items are lost. The limit models the capacity of the buffers
-/// of the node's peers and clients.
+/// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the
+/// finite buffers of the node's peers and clients.
 pub const DEFERRED_MAX: usize = 16 * 1024;
 
 /// One member of the cluster.
@@ -26,7 +26,7 @@ pub struct Process {
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
-    /// The highest level that the member's binary supports (see `core/src/level.rs`).
+    /// The highest feature level that the member's binary supports (see `core/src/level.rs`).
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
@@ -41,13 +41,13 @@ pub struct Process {
     pub links: Vec<Option<IncarnationNumber>>,
     /// When the member last handed over its leadership.
     pub handed_over_at: Option<Time>,
-    /// The node's deadline after its latest step.
+    /// The deadline that the node reported after its latest step, and the timer that is due then.
     pub deadline: Option<(Time, Timer)>,
     /// The scheduled end of the driver's current loop iteration.
     pub turn: Option<Handle>,
-    /// The scheduled timer; never later than the node's own deadline.
+    /// The scheduled event that wakes the node for a timer, and its time. That time is never later than `deadline`.
     pub timer: Option<(Handle, Time)>,
-    /// The effects of faults. Any that remain end when the member heals.
+    /// The effects of faults. They end at the latest when the simulator heals the member.
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart, or `None` for no restart.
@@ -55,9 +55,10 @@ pub struct Process {
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart, or `None` for no
     /// restart.
     pub restart_after_stop: Option<Option<Span>>,
-    /// Whether the machine has no power. False if only the process died. Peers are not told of a power loss.
+    /// Whether the machine has no power. False if only the process died. After a power loss, peers do not see their
+    /// connections close.
     pub is_powered_off: bool,
-    /// The rate error of the member's clock in parts per million.
+    /// The drift of the member's clock: how much faster than true time it runs, in parts per million.
     pub skew: i64,
     /// For each peer, the latest incarnation that this member has seen.
     pub peer_incarnations: Vec<Incarnation>,
@@ -69,7 +70,7 @@ pub struct Process {
     pub is_spare: bool,
 }
 
-/// The effects of faults on a member's machine, as opposed to crashes and pauses of its node.
+/// The effects of faults on a member's machine. Crashes and pauses of the node are not included.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Impairment {
     /// Set if the next disk operation will fail. If the failure stops the node, the inner value is the time until the
@@ -83,7 +84,7 @@ pub struct Impairment {
     pub throughput: u64,
     /// Whether the disk has no free space.
     pub is_disk_full: bool,
-    /// Whether the disk blocks writes.
+    /// Whether the disk is unavailable for writes: they wait until the fault ends.
     pub is_disk_blocked: bool,
     /// Whether the member reports wrong hashes of its state.
     pub reports_wrong_hashes: bool,

@@ -1,12 +1,14 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
-//! In some runs, at random moments during the faults and at the end, a random set of disks is copied as if all members
-//! had stopped at once. The copies are sealed and read. These guarantees of `docs/recovery.md` are checked:
+//! Some runs include this check, both at random moments during the faults and at the end of the run. The check copies a
+//! random set of disks, as if all members had stopped at once. It *seals* each copy, which marks the disk so that its
+//! member never votes again, and then reads the copies. These guarantees of `docs/recovery.md` are checked:
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
-//! - If the disks are undamaged and contain a phase 1 quorum, the recovery is complete.
-//! - The state of a complete recovery has everything that was ever chosen, and the missing disks cannot choose anything
-//!   more.
+//! - If the disks are undamaged and their members contain a phase 1 quorum, the recovery is *complete*: it needs no
+//!   further disks.
+//! - The state of a complete recovery has everything that was ever chosen, and the members whose disks are missing
+//!   cannot choose anything more.
 //! - After an operator has accepted a loss, the state still has every entry that any surviving disk records as
 //!   committed. The state ends at the first gap in the logs.
 //!
@@ -53,8 +55,8 @@ impl World {
         }
     }
 
-    /// Rebuilds the state during the faults, while the disks differ. At the end of a run, every stable member has the
-    /// whole log, so a recovery has little to decide.
+    /// Rebuilds the state during the faults, while the disks differ. A check at the end of a run would not be enough:
+    /// by then every stable member (one whose faults have ended) has the whole log, so a recovery has little to decide.
     pub(super) fn rebuild_during_faults(&mut self) {
         if self.phase == Phase::Safety && self.outcome.events <= REBUILD_EVENTS_MAX {
             self.rebuild();
@@ -86,8 +88,8 @@ impl World {
         self.compare_batches(&mut recovery)?;
 
         let is_damaged = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
-        // During the faults, a stable member might not know of the bootstrap yet, or might have a new disk without a
-        // vote.
+        // Only disks that can vote count towards the quorum. During the faults, a stable member might not know of the
+        // bootstrap yet, or might have a new disk that cannot vote yet.
         let voters = match self.phase {
             Phase::Safety if self.plan_has_action(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => {
                 NodeSet::EMPTY
@@ -138,8 +140,8 @@ impl World {
         Ok(disk)
     }
 
-    /// Reads disks for a recovery, and returns the recovery and the owners of its disks. Disks that were wiped, or that
-    /// the cluster has refused, do not open and are left out.
+    /// Reads disks for a recovery, and returns the recovery and the members whose disks it uses. A disk that was wiped,
+    /// or that the cluster has refused, cannot be read and is left out.
     fn read_disks(&self, disks: Vec<(NodeId, SimDisk)>) -> Result<(Recovery<AnyService>, NodeSet), Inconsistency> {
         let config = self.config.as_ref().expect("set before any node starts");
         let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);

@@ -2,15 +2,16 @@
 //! chosen change stays chosen, so these rules must hold under every fault:
 //!
 //! - If all requests for a change were refused, the change never takes effect.
-//! - A change is shown as done only if its configuration is in force. A change that lists disks is shown as done only
-//!   after the new epoch has also chosen an entry, because only then may the removed disks be destroyed.
+//! - A change is shown as done only if its configuration is in force. If the change alters which disks vote (its
+//!   `disks` list is not empty), an entry of the new epoch must also have been chosen. Only then may the operator
+//!   destroy the removed disks.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
 
 use super::World;
 use crate::{ghost::Ghost, oracle::Oracle};
 use iosdb_core::{Batch, Change, ChangeProgress, NodeId, Roster};
 
-/// The tag of the first change. Each distinct change has its own tag, which all requests for it share.
+/// The request tag of the first change. All requests for the same change share one tag.
 const FIRST_TAG: u64 = 1 << 32;
 
 /// The changes that operators have requested, in the order of their tags.
@@ -60,7 +61,7 @@ impl RequestedChange {
 }
 
 impl World {
-    /// Checks every requested change against the roster of a member.
+    /// Checks every requested change against a member's roster, the configuration that the member reports to operators.
     pub(super) fn check_requested_changes(&mut self, id: NodeId) {
         let (Some(node), Some(ghost)) = (&self.processes[usize::from(id.0)].node, &self.ghost) else { return };
         if self.requested_changes.0.is_empty() {

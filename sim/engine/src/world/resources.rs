@@ -39,13 +39,13 @@ pub(super) struct Resources {
     /// Whether the scenario limits any resource at any point in the run.
     pub has_limits: bool,
     endpoints: usize,
-    /// For each link: when its send buffer will be empty.
+    /// For each link: the time at which its send buffer will be empty.
     links: Vec<Time>,
     /// For each member: when its disk will have transferred all bytes submitted so far.
     disks: Vec<Time>,
     /// For each member: the messages that wait for its processor.
     processors: Vec<Inbox>,
-    /// The bulk lane of each ordered pair of members.
+    /// For each ordered pair of members: the bulk lane, in which large messages wait behind control messages.
     pub lanes: Vec<Lane>,
 }
 
@@ -99,7 +99,8 @@ impl World {
         lowest_rate([self.scenario.disk.throughput, self.processes[usize::from(id.0)].impairment.throughput])
     }
 
-    /// Puts bytes into the send buffer of a link. Returns when the last of them leaves, or `None` if they do not fit.
+    /// Puts bytes into the send buffer of a link. Returns the time at which the last byte leaves the buffer, or `None`
+    /// if the buffer is full.
     pub(super) fn buffer_frame(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
         let (now, rate) = (self.now(), self.bandwidth(link));
         let nodes = self.scenario.cluster.nodes;
@@ -205,8 +206,8 @@ impl World {
 }
 
 /// The bytes of an operation that count against a disk's throughput. Scenarios use far lower rates than real disks
-/// have, but headers and identity blocks keep their real size. Writing them at such a rate would take far too long, so
-/// they cost only latency, not throughput.
+/// have, but file headers and the blocks of the identity file keep their real size. Writing those at such a rate would
+/// take far too long, so they cost only latency, not throughput.
 fn disk_bytes(action: &DiskAction) -> u64 {
     match action {
         DiskAction::Write { file: FileId::Identity, .. } => 0,

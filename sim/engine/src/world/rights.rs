@@ -1,8 +1,9 @@
 //! The oracle `rights`: the members' authorization decisions must match the [model](crate::store_model).
 //!
-//! - A write is executed only if its caller has the right at exactly that point of the log, and owns the session.
-//! - A member sends a reply, an event or a denial only if that is correct in at least one of the states that the
-//!   member has during that step. So a watch gets no event after its member has applied a revocation of the right.
+//! - A write is executed only if its caller owns the session and is authorized at the write's position in the log.
+//! - A member sends a reply, an event or a denial only if that response is correct in at least one of the states that
+//!   the member passes through in the step that sends it. So a watch gets no event after its member has applied a
+//!   revocation of the watcher's right.
 //! - Only the owner of a session gets its stored replies, and only an authorized caller learns that the quota is
 //!   exceeded.
 //!
@@ -56,7 +57,8 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
 impl Rights {
     /// Records a request that arrives at a member.
     pub fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, applied: Index) {
-        // For these gateway requests, the member substitutes its own identity for the caller.
+        // A local connection comes from the member's own gateway. If such a request needs only a general right
+        // (`Action::Use`) and is not an admin request, the member substitutes its own identity for the caller.
         let is_sent_as_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
         match action_of(&request.body) {
             None => return,
@@ -70,8 +72,9 @@ impl Rights {
         }
     }
 
-    /// Among the callers that sent a write, finds one that is authorized to execute it at `index` in `state`.
-    pub fn executor<'c>(
+    /// Among the callers that sent a write, finds one that is authorized to execute it at `index` in `state`. If the
+    /// session has no known owner yet, records that caller's user as the owner.
+    pub fn authorized_caller<'c>(
         &mut self,
         (state, index): (&State, Index),
         session: Option<SessionId>,
@@ -88,6 +91,7 @@ impl Rights {
         Some(caller)
     }
 
+    /// Whether `caller` may use `session`. False only if another user is known to own the session at `applied`.
     fn may_use(&self, session: Option<SessionId>, caller: &Caller, (state, applied): (&State, Index)) -> bool {
         let owner = session.and_then(|session| self.owners.get(&session)).filter(|(_, since)| *since <= applied);
         owner.zip(state.user_id(caller.borrowed())).is_none_or(|((owner, _), user)| *owner == user)
@@ -132,8 +136,10 @@ impl World {
             let Some(sent) = self.rights.requests.get(&(id, *connection, response.key())) else { continue };
             let (ClientRequest { caller, body, .. }, _) = sent;
             if self.rights.is_justified(&self.model_check, sent, response, range) == Some(false) {
-                let text =
-                    format!("{id} answers {caller} against the rights at {}: {response}, to {}", range.1, sent.0);
+                let text = format!(
+                    "{id} sends {caller} a response that contradicts the rights at index {}: {response} (request: {})",
+                    range.1, sent.0
+                );
                 return self.report_violation(Oracle::Rights, text);
             }
             self.outcome.checks.count(Oracle::Rights);
@@ -172,6 +178,7 @@ mod tests {
     use iosdb_store::{Keys, Operation, Watch, encode};
 
     const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
+    /// The last index of the backup from which the test's model starts.
     const RESTORED: Index = Index(2);
 
     /// A world with the users of `SETUP`. Only `ada`, the user of client 1, has a right to `k0`, and owns `SESSION`.
@@ -181,12 +188,13 @@ mod tests {
         world.model_check.begin_with(RESTORED, &SETUP.map(|request| request.to_bytes()));
         let (state, put) = (world.model_check.model.state(), encode(&[Operation::put(b"k0", b"")]).unwrap());
         let callers = [certified(2), certified(1)];
-        assert_eq!(world.rights.executor((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
-        assert_eq!(world.rights.executor((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
-        assert_eq!(world.rights.executor((state, RESTORED), None, &callers[..1], &put), None);
+        assert_eq!(world.rights.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
+        assert_eq!(world.rights.authorized_caller((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
+        assert_eq!(world.rights.authorized_caller((state, RESTORED), None, &callers[..1], &put), None);
         world
     }
 
+    /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
         let (mut world, id, connection) = (world(), NodeId(0), ConnectionId(0));
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));

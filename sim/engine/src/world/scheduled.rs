@@ -19,32 +19,20 @@ pub type IncarnationNumber = u32;
 #[derive(Clone, Debug)]
 pub enum Scheduled {
     /// A message between members arrives, at whichever incarnation of the receiver is running.
-    Deliver {
-        from: NodeId,
-        to: NodeId,
-        message_id: MessageId,
-        message: PeerMessage,
-    },
+    Deliver { from: NodeId, to: NodeId, message_id: MessageId, message: PeerMessage },
     /// A piece of bulk data, or the acknowledgement of a piece, arrives at a member.
     LaneSignal(LaneSignal),
-    Request {
-        connection: ConnectionId,
-        message_id: MessageId,
-        request: ClientRequest,
-    },
+    /// A client's request arrives at a member.
+    Request { connection: ConnectionId, message_id: MessageId, request: ClientRequest },
     /// A member's response arrives at a client.
-    Response {
-        connection: ConnectionId,
-        message_id: MessageId,
-        response: ClientResponse,
-    },
+    Response { connection: ConnectionId, message_id: MessageId, response: ClientResponse },
     /// A client asks for a connection.
     Connect {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
         /// The index of the address that it connects to.
         endpoint: usize,
-        /// The number of the attempt, so that a late answer to an earlier one is recognised.
+        /// The number of the attempt, so that a late answer to an earlier attempt is recognised.
         attempt: u32,
         /// The member that the client expects at that address.
         node: NodeId,
@@ -59,26 +47,19 @@ pub enum Scheduled {
         connection: Option<ConnectionId>,
     },
     /// A client learns that a connection is broken.
-    ConnectionBroken {
-        connection: ConnectionId,
-    },
+    ConnectionBroken { connection: ConnectionId },
     /// A member learns that a client has closed a connection.
-    ClientClosed {
-        connection: ConnectionId,
-        message_id: MessageId,
-    },
-    /// A member learns whether the client accepts more responses. The item only names the connection. The simulator
-    /// looks at the client's state when it processes the item.
-    Backpressure {
-        connection: ConnectionId,
-    },
+    ClientClosed { connection: ConnectionId, message_id: MessageId },
+    /// A member learns whether the client accepts more responses. The item does not carry the answer: the simulator
+    /// takes the answer from the client's state at the time when the item is processed.
+    Backpressure { connection: ConnectionId },
     /// Unreadable bytes arrive on a connection; the receiver closes it.
     Unreadable {
         connection: ConnectionId,
         /// Whether the client is the receiver.
         by_client: bool,
     },
-    /// A member learns that its link to a peer works or is broken.
+    /// A member learns that its link to a peer has come up or gone down.
     Link {
         /// The member that is notified, and its incarnation.
         node: (NodeId, IncarnationNumber),
@@ -87,13 +68,10 @@ pub enum Scheduled {
         up: bool,
     },
     /// The end of a driver's loop iteration.
-    Turn {
-        node: NodeId,
-    },
-    Timer {
-        node: NodeId,
-    },
-    /// A member's processor is done with a message.
+    Turn { node: NodeId },
+    /// A member's timer fires.
+    Timer { node: NodeId },
+    /// A member's simulated CPU has finished processing a message.
     Processed {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
@@ -139,7 +117,8 @@ pub enum Scheduled {
         client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
-    /// A bank client, or a client with random requests, sends its next request; see `store_clients.rs`.
+    /// A client of the bank workload, or a client that makes random requests to the store, sends its next request; see
+    /// `store_clients.rs`.
     StoreRequest {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
@@ -147,37 +126,26 @@ pub enum Scheduled {
     /// An event for a gateway, an etcd client, or a connection between them.
     Etcd(EtcdStep),
     /// A client attempts the next operation of the liveness phase.
-    FinalOperation {
-        client: u8,
-    },
+    FinalOperation { client: u8 },
     /// An operator asks for the next part of a backup.
-    Backup {
-        node: NodeId,
-        request: Box<ClientRequest>,
-    },
+    Backup { node: NodeId, request: Box<ClientRequest> },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
         line: usize,
-        /// The node whose event triggered the line.
+        /// The node whose event triggered the line. A scenario refers to that node with the keyword `it`.
         it: Option<NodeId>,
     },
     /// A node's downtime ends: the node starts if `incarnation` is still its latest one. For the node's first
     /// start, `incarnation` is zero.
-    Start {
-        node: NodeId,
-        incarnation: IncarnationNumber,
-    },
+    Start { node: NodeId, incarnation: IncarnationNumber },
     /// A fault of the plan ends, or begins again.
-    Fault {
-        occurrence: Occurrence,
-        begins: bool,
-    },
+    Fault { occurrence: Occurrence, begins: bool },
 }
 
 impl Scheduled {
-    /// A hash that identifies this item in the run's digest. Message payloads are left out. They follow from the nodes'
-    /// behaviour, and the digest already includes a hash of the state whenever batches are applied.
+    /// A hash that identifies this item in the run's digest. Message payloads are left out, because they follow from
+    /// the nodes' behaviour, and the digest already includes a hash of the state whenever batches are applied.
     pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {

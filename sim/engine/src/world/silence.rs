@@ -1,17 +1,18 @@
-//! The first part of the liveness phase: clients are silent, and the healed stable members repair themselves.
+//! The first part of the liveness phase: clients are silent, and the stable members repair themselves. The *stable*
+//! members are those whose faults end when the phase begins.
 //!
 //! New writes hide bugs. For example, the next write masks each of these bugs: a lost batch is never resent; a member
 //! fetches entries only when it learns of a new batch; a session expires only under traffic. A real cluster may have no
 //! traffic for hours, and may lose another member during that time. So nothing is written until
-//! - a leader has opened its window,
+//! - a leader has been elected and may propose batches,
 //! - all stable members have the same commit index and have executed everything up to it,
 //! - all stable members have entered the last epoch, except for removed members, which have stopped,
 //! - no stable member has an incomplete log or an unreadable record, and
-//! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_DIVISOR`).
+//! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_FACTOR`).
 //!
-//! Then one stable member crashes. If the others contain a phase 1 and a phase 2 quorum, it never comes back; otherwise
-//! it restarts. All later client requests must succeed without that member, so the repair must not leave the only copy
-//! of any data on that member.
+//! Then one stable member crashes. If the remaining stable members contain a phase 1 and a phase 2 quorum, the crashed
+//! member never comes back; otherwise it restarts. All later client requests must succeed without that member, so the
+//! repair must not leave the only copy of any data on that member.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -26,7 +27,7 @@ use iosdb_core::{
 };
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
-const EXPIRY_DIVISOR: u64 = 4;
+const EXPIRY_FACTOR: u64 = 4;
 
 impl World {
     /// Pauses all clients. Requests and answers that are in flight still arrive.
@@ -68,7 +69,7 @@ impl World {
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
             let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
-            // Do not wait for tokens to expire, which takes minutes.
+            // Do not wait for login tokens to expire, which takes minutes.
             let has_only_tokens = self.scenario.workload.users && node.service().usage().leases == 0;
             let has_leases = node.service().next_expiry().is_some() && !has_only_tokens;
             let why = if !is_cut_off && log_incomplete && node.votes() {
@@ -82,7 +83,7 @@ impl World {
             } else if is_leader_stable && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
                 "was removed, and still runs".to_string()
             } else if is_leader_stable && commit_index != reference_index {
-                format!("has commit index {commit_index}, another member {reference_index}")
+                format!("has commit index {commit_index}, but another member has {reference_index}")
             } else if is_leader_stable && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
             } else if is_leader_stable && has_leases && self.must_expire(longest_lease) {
@@ -98,11 +99,11 @@ impl World {
     /// Whether a session or lease with this time to live must have expired by the end of the phase.
     fn must_expire(&self, ttl: Span) -> bool {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return false };
-        ttl.times(EXPIRY_DIVISOR) <= within
+        ttl.times(EXPIRY_FACTOR) <= within
     }
 
-    /// Crashes one more stable member. With probability 1/2 it is the leader, provided that the leader is stable.
-    /// Otherwise it is a random stable member.
+    /// Crashes one more stable member. If the leader is stable, the leader is picked with probability 1/2. In all other
+    /// cases a random stable member is picked.
     pub(super) fn crash_once_more(&mut self) {
         let stable = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
@@ -121,8 +122,8 @@ impl World {
         self.crash_stable_member(node, is_power_loss, restart_after.filter(|_| !stays_down));
     }
 
-    /// Whether clients notice a power loss well before the end of the phase. They notice it only when an attempt times
-    /// out, so the timeout of an attempt must be short enough.
+    /// Whether clients notice a power loss well before the end of the phase. A power loss closes no connection, so
+    /// clients notice it only when an attempt times out. The timeout of an attempt must therefore be short enough.
     pub(super) fn clients_notice_power_loss(&self) -> bool {
         self.must_expire(self.scenario.cluster.client_retry)
     }
@@ -130,7 +131,7 @@ impl World {
     pub(super) fn crash_stable_member(&mut self, node: NodeId, power: bool, restart_after: Option<Span>) {
         self.outcome.counters.count(Counter::CrashesAfterRepair);
         if self.listener.is_some() {
-            self.trace(TraceEvent::Crashed { node, power });
+            self.trace(TraceEvent::Crashed { node, lost_power: power });
         }
         self.stop(node, power, restart_after);
     }

@@ -32,14 +32,14 @@ pub fn is_bank_key(key: &[u8]) -> bool {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreClient {
-    /// Counted over all incarnations of the client.
+    /// The number of requests that the client has begun, over all of its incarnations.
     requests_begun: u64,
-    /// For a bank client, the lease of its next pair of keys. For other clients, the last lease that they were granted.
+    /// For a bank client, the lease of its next pair of keys. For any other client, its last granted lease.
     lease: Option<LeaseId>,
 }
 
 impl World {
-    /// A client that is configured for both random and bank requests sends only random ones.
+    /// Whether a client sends random requests. If it is configured for bank requests too, it sends only random ones.
     pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
         client_id < self.scenario.workload.random_clients
     }
@@ -81,7 +81,7 @@ impl World {
             (request.into(), Some(ReadMode::Leader))
         } else if self.sends_random_requests(client_id) {
             let mut random = Random::new(self.choose, client_id, number as u32);
-            // A read without a mode goes through the log.
+            // A read without a read mode goes through the log.
             let mode =
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
             let (state, granted_lease) = (self.model_check.model.state(), lease.unwrap_or(LeaseId::NONE));
@@ -91,8 +91,9 @@ impl World {
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
-                // Reads of the history always get a mode. Without one they would go through the log, and members
-                // refuse that until the cluster has reached the level that adds stamps.
+                // Reads of the history always get a read mode. Without one they would go through the log, and
+                // members refuse that until the cluster has reached the feature level that records the time of each
+                // change.
                 (requests.history_request(), mode.or(Some(ReadMode::Leader)))
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)

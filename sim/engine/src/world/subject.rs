@@ -1,4 +1,5 @@
-//! Clients of a service other than the store. Their requests are bytes that only the service understands.
+//! Simulated clients of the *subject*: a service under test other than the key-value store. Their requests are bytes
+//! that only the service understands.
 
 use super::{World, client::Origin};
 use crate::{
@@ -49,7 +50,8 @@ impl World {
     }
 }
 
-/// Converts an outcome to the form used in the history, which stores the reply as an `Answer::Value`.
+/// Converts the outcome of a request to the form used in the history. The history stores the reply as an
+/// `Answer::Value`.
 pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
     match outcome {
         Outcome::Done { revision, reply } => {

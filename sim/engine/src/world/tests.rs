@@ -1,4 +1,7 @@
 //! Tests of whole runs: determinism, a healthy cluster, and the effect of each fault.
+//!
+//! Faults happen in the *safety phase* of a run. Then the faults of the *stable* members end. These members must repair
+//! themselves in the *silent phase*, which has no client traffic, and must serve clients in the *liveness phase*.
 
 use super::*;
 use crate::{
@@ -22,7 +25,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
     let outcome = run(&calm());
     assert_eq!(outcome.violation, None);
     let get = |counter| outcome.counters.get(counter);
-    // There is a second election if the member that crashes at the end was the leader.
+    // There is a second election if the member that crashes in the liveness phase was the leader.
     assert!((1..=2).contains(&get(Counter::ViewChanges)));
     assert_eq!((get(Counter::StepDowns), get(Counter::OutcomeUnknown)), (0, 0));
     // The 40 generated operations, plus two per client in the liveness phase.
@@ -98,7 +101,8 @@ fn run_plan(lines: &str) -> Outcome {
     run(&text.parse().unwrap_or_else(|error| panic!("{error}\n{text}")))
 }
 
-/// Runs the plan lines, and asserts that no oracle is violated, all lines fire, and the counters have these values.
+/// Runs the plan lines. Asserts that no oracle is violated, that every line has an effect, and that the counters have
+/// the given values.
 fn check(lines: &str, counters: &[(Counter, u64)]) -> Outcome {
     let outcome = run_plan(lines);
     assert_eq!(outcome.violation, None, "{lines}");
@@ -225,7 +229,8 @@ fn a_clock_jump_in_a_one_member_cluster_moves_log_time_and_ends_sessions() {
     };
     for (line, expired) in [("at 1200ms heal", 0), ("at 1200ms jump n0 30s", 2), ("at 1200ms jump n0 -30s", 0)] {
         assert_eq!(expired_sessions(line, "off"), expired, "{line}");
-        // Healing restores the clock even if it is frozen, and every session expires in the silent phase.
+        // With a liveness phase, every session expires, even after a backward jump has frozen the clock: the end of the
+        // safety phase restores the clock, and the sessions expire in the silent phase.
         assert!(expired_sessions(line, "within=20s") >= 2, "{line}");
     }
 }
@@ -273,14 +278,14 @@ fn a_log_file_that_is_readable_again_needs_no_second_repair() {
 #[test]
 fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
-    let (core, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
+    let (liveness, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
     let restore = "at 1600ms restore n2";
-    let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
+    let lines = [liveness, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
     // A start from the copy reuses an incarnation number. The peers notice the reuse only if they have seen a higher
     // number, and that takes two restarts. So after only one restart, the simulator refuses to restore the copy.
-    let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
+    let outcome = run_plan(&[liveness, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
 
@@ -318,7 +323,7 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
     // Each incarnation begins with a segment of its own, and waits until there is space for it.
     let counters = counters_of("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
     assert!(counters.get(DiskFullErrors) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
-    // Nothing is stored on blocked disks, and the cluster resumes when they are unblocked.
+    // A `blocked` disk stores nothing at all. The cluster resumes when the fault ends.
     for nodes in [&["n1"][..], &["leader"], &["n0", "n1", "n2"]] {
         let lines: Vec<_> = nodes.iter().map(|node| format!("at 1200ms full {node} blocked for=1s")).collect();
         assert_eq!(counters_of(&lines.join("\n")).get(Fenced), 0);
@@ -413,11 +418,11 @@ fn detects_recovered_entry_beyond_the_window() {
 fn only_a_disk_error_justifies_fencing() {
     let disk = Fault::Disk { file: FileId::Identity, error: DiskError::Io };
     let other = Fault::Divergence { index: Index(1) };
-    for (failed, fault, expected) in
+    for (has_disk_failed, fault, expected) in
         [(true, disk.clone(), None), (false, disk, Some(Oracle::Health)), (true, other, Some(Oracle::Health))]
     {
         let (mut world, n0) = started_world();
-        world.processes[0].restart_after_disk_error = failed.then_some(None);
+        world.processes[0].restart_after_disk_error = has_disk_failed.then_some(None);
         assert!(!world.perform(n0, world.processes[0].incarnation, Output::Fence(fault)));
         assert_eq!(violated_oracle(&world), expected);
     }
@@ -557,8 +562,8 @@ fn swarm_seeds_inject_every_kind_of_fault() {
     panic!("never injected: {never_injected:?}");
 }
 
-/// Covers clusters of one to seven members, and every pair of quorum sizes with Q1 + Q2 > n. Each pair runs a swarm
-/// scenario that was generated for its cluster size.
+/// Covers clusters of one to seven members, and every pair of quorum sizes with Q1 + Q2 > n. For each pair, the
+/// test runs a scenario of the profile `Swarm` that was generated for the same cluster size.
 #[test]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
@@ -584,7 +589,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
 
 /// The first leader's clock runs slow and its followers' clocks run fast. That leader is partitioned off together with
 /// a reading client, while another client writes through the next leader. If the clock errors are within the lease's
-/// bound, no read is stale. If they exceed it, a read is stale and the checker finds that read.
+/// bound, no read is stale. If the errors exceed the bound, some read is stale, and the checker finds it.
 #[test]
 fn lease_is_safe_only_within_its_clock_error_bound() {
     let mut first_leader_faults = String::new();

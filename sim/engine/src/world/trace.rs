@@ -1,4 +1,4 @@
-//! Constructs trace events. These functions are cold: a run without a trace never calls them.
+//! Constructs trace events. Most functions here are `#[cold]`, because only a traced run needs them.
 
 use super::{
     World,
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// Traces the arrival of an item at a member.
+    /// Traces the arrival of a message at a member. Scheduled items that are not messages are ignored.
     #[cold]
     pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
@@ -83,7 +83,7 @@ impl World {
         self.trace(event);
     }
 
-    /// Traces the arrival of an item at a client.
+    /// Traces that a response, or the news of a broken connection, arrives at a client.
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
@@ -138,9 +138,15 @@ impl World {
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
     }
 
-    /// Traces the submission of a disk operation of any kind, not only of a write.
+    /// Traces the submission of a disk operation.
     #[cold]
-    pub(super) fn trace_write(&mut self, node: NodeId, incarnation: IncarnationNumber, op: OpId, action: &DiskAction) {
+    pub(super) fn trace_disk_submitted(
+        &mut self,
+        node: NodeId,
+        incarnation: IncarnationNumber,
+        op: OpId,
+        action: &DiskAction,
+    ) {
         let work = match action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => DiskWork::Create,
             DiskAction::Write { .. } => DiskWork::Write,
@@ -177,6 +183,7 @@ impl World {
         }
     }
 
+    /// Traces that links are blocked: either clogged, which delays their messages, or cut off, which loses them.
     #[cold]
     pub(super) fn trace_block(&mut self, block: BlockId) {
         let links = self.network.blocked_by(block).map(|(from, to)| (self.endpoint(from), self.endpoint(to))).collect();
@@ -197,7 +204,7 @@ impl World {
         self.trace(TraceEvent::PrioritiesChanged { delays });
     }
 
-    /// Traces that an item waits on a clogged link.
+    /// Traces that a message waits on a clogged link.
     #[cold]
     pub(super) fn trace_wait(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {
@@ -206,7 +213,7 @@ impl World {
     }
 }
 
-/// Whether a journal fact appears in the trace. Slots are left out: they only repeat the records that they describe.
+/// Whether a journal fact appears in the trace. Id slots are left out: each is only a copy of a record's header.
 fn is_traced(fact: &Fact) -> bool {
     !matches!(fact, Fact::Slot { .. })
 }

@@ -2,15 +2,15 @@
 //!
 //! A trace has two kinds of reader. Programs match on the variants, for example to draw a diagram or to narrate the
 //! run. They follow a message by its [`MessageId`], and a disk operation by its number. People read the
-//! lines that [`TraceEvent`] prints. The trace shows more than any node knows: it reports when a batch is in fact
-//! chosen, in addition to what the nodes believe.
+//! lines that [`TraceEvent`] prints. The trace shows what the nodes believe, and also facts that no node knows, such
+//! as the moment when a batch is chosen.
 //!
 //! ```text
 //! Sent ──┬─> Delivered                       once for each copy that arrives,
-//!        ├─> HeldByPause ─> Delivered        after a pause of its receiver,
-//!        ├─> HeldByClog ──> Delivered        after waiting on a clogged link,
-//!        ├─> Lost                            or lost on the way, or because the receiver is down
-//!        └─> (nothing)                       still on its way when the run ends
+//!        ├─> HeldByPause ─> Delivered        if it waits for a paused receiver,
+//!        ├─> HeldByClog ──> Delivered        if it waits on a clogged (stalled) link,
+//!        ├─> Lost                            if it is lost on the way, or its receiver is down,
+//!        └─> (nothing)                       if it is still on its way when the run ends
 //!
 //! DiskSubmitted ──┬─> Synced, Durable              a disk operation succeeds,
 //!                 ├─> SyncFailed                   fails,
@@ -133,14 +133,14 @@ pub enum TraceEvent {
         node: NodeId,
         /// True if the machine lost power. Otherwise only the process died, and everything it had written stays
         /// readable.
-        power: bool,
+        lost_power: bool,
     },
     /// What a power loss did to the unsynced writes. This event follows `Crashed`.
     PowerLost {
         node: NodeId,
         crash_damage: CrashDamage,
     },
-    /// A member stopped itself because of a fault.
+    /// A member stopped ("fenced") itself, because it detected a fault.
     Fenced {
         node: NodeId,
         fault: Fault,
@@ -149,12 +149,12 @@ pub enum TraceEvent {
     Stopped {
         node: NodeId,
     },
-    /// The member or client `end` is paused.
+    /// A member or a client is paused.
     Paused {
-        end: Endpoint,
+        endpoint: Endpoint,
     },
     Resumed {
-        end: Endpoint,
+        endpoint: Endpoint,
     },
     /// A member was woken by its deadline or by the end of a loop iteration.
     Woken {
@@ -197,7 +197,7 @@ pub enum TraceEvent {
         op: OpId,
         file: FileId,
         work: DiskWork,
-        /// The journal facts that the written bytes contain.
+        /// The pieces of information, such as promises and acceptances, that the written bytes contain.
         facts: Vec<Fact>,
     },
     /// A disk operation succeeded; its writes are durable.
@@ -213,7 +213,7 @@ pub enum TraceEvent {
         op: OpId,
         error: DiskError,
     },
-    /// Journal facts that are now durable, so that they survive any crash of the member. Follows `Synced`.
+    /// The facts of a write are now durable, so they survive any crash of the member. This event follows `Synced`.
     Durable {
         node: NodeId,
         facts: Vec<Fact>,
@@ -225,7 +225,7 @@ pub enum TraceEvent {
         /// The line's position in the plan.
         line: usize,
         action: Action,
-        /// The member whose event triggered the line.
+        /// The member whose event triggered the line. A scenario refers to this member with the keyword `it`.
         it: Option<NodeId>,
     },
     /// The action of the preceding `PlanAction` had no effect.
@@ -235,6 +235,7 @@ pub enum TraceEvent {
     },
     /// Links are cut: messages sent along them are lost.
     CutOff {
+        /// Identifies this blockage of links, so that `CutEnded` can refer to it.
         block: BlockId,
         /// Pairs of sender and receiver.
         links: Vec<(Endpoint, Endpoint)>,
@@ -246,6 +247,7 @@ pub enum TraceEvent {
     },
     /// Links are clogged: messages on them wait.
     Clogged {
+        /// Identifies this blockage of links, so that `ClogEnded` can refer to it.
         block: BlockId,
         /// Pairs of sender and receiver.
         links: Vec<(Endpoint, Endpoint)>,
@@ -271,8 +273,8 @@ pub enum TraceEvent {
         what: Component,
         by: Span,
     },
-    /// The safety phase is over: no more faults are injected into these members. The links among these members work,
-    /// and so do the links of all clients.
+    /// The phase with faults (the safety phase) is over: no more faults are injected into these members. The links
+    /// among these members work, and so do the links of all clients.
     Healed {
         nodes: NodeSet,
     },

@@ -1,7 +1,7 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests, and the oracle `undo`.
 //!
 //! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
-//! state that the key had before the undone revisions, and the key must have no change after those revisions. Both
+//! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
 //! rules also hold if a delayed copy of the undo's request is executed.
 
 use super::World;
@@ -22,7 +22,7 @@ use iosdb_store::{
     undo::{Action, Applier, Planner, Scope, Step},
 };
 
-/// A client sends at most this many requests for undos, besides its random ones.
+/// A client sends at most this many requests as part of undos, in addition to its ordinary random requests.
 const REQUESTS_MAX: u64 = 40;
 
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ pub struct UndoClient {
 struct Undo {
     planner: Planner,
     applier: Applier,
-    /// The number of the client's request that the undo waits for.
+    /// The undo waits for the outcome of the client's request with this number.
     awaited_request: u64,
 }
 
@@ -124,6 +124,7 @@ impl World {
         }
     }
 
+    /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
     fn check_reported_step(&mut self, step: Step<'_>, scope: Scope) {
         let newer = self.model_check.model.changes_in(scope.last.next(), Revision(u64::MAX));
         let mut newer = newer.iter().filter(|change| change.after.key == step.key);
@@ -164,11 +165,11 @@ pub fn check_writes(model: &StoreModel, scope: Scope, (oldest, revision): (Revis
             return fail("overwrites a newer change");
         }
         let Some(undone) = last_change_until(scope.last).filter(|change| change.revision >= scope.first) else {
-            return fail("writes a key that its revisions have not changed");
+            return fail("writes a key that the undone revisions have not changed");
         };
         let first = if scope.deletions_only { undone.revision } else { scope.first };
         if content_after(write) != last_change_until(Revision(first.0 - 1)).and_then(content_after) {
-            return fail("writes another state than the earlier one");
+            return fail("does not restore the key's earlier state");
         }
         if !scope.with_leases && [write, undone].iter().any(|change| change.after.metadata.lease != LeaseId::NONE) {
             return fail("writes a key that has or had a lease");
@@ -193,7 +194,7 @@ mod tests {
             check_writes(&model, scope, (Revision(0), Revision(model.state().revision.0 - 1)))
         };
         assert_eq!(check(&["put a 1"]), Ok(()));
-        assert!(check(&["put a 2"]).unwrap_err().contains("another state"));
+        assert!(check(&["put a 2"]).unwrap_err().contains("earlier state"));
         assert!(check(&["put b 1"]).unwrap_err().contains("have not changed"));
         assert!(check(&["put a 2", "delete a", "put a 1"]).unwrap_err().contains("newer change"));
     }

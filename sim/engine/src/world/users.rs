@@ -1,11 +1,13 @@
-//! The users of simulated clients, and their administrator. [`rights`](super::rights) checks the responses.
+//! The user accounts of simulated clients, and the administrator who manages those accounts. [`rights`](super::rights)
+//! checks the responses.
 //!
-//! The first client and the operator are `root`. The first client sets up users and roles, turns authentication on, and
-//! then changes users and roles at random. Every other client is a *tenant*: it logs in as one of two users, whose
-//! rights are granted and revoked over time. Tenants also attempt administrative requests, and try to hijack other
-//! users' sessions.
+//! The first client and the simulated operator act as the user `root`. The first client is the administrator: it sets
+//! up users and roles, turns authentication on, and then changes users and roles at random. This file calls every other
+//! client a *tenant*. A tenant logs in as one of two users, whose rights are granted and revoked over time. Tenants
+//! also attempt administrative requests, and try to hijack other users' sessions.
 //!
-//! The simulator performs native logins in place of the driver. Passwords are not hashed.
+//! In a real server, the driver handles logins over the native protocol (as opposed to etcd's). Here the simulator does
+//! so. Passwords are not hashed.
 
 use super::World;
 use crate::{choice::Stream, store_model::Users, subject::Random};
@@ -49,8 +51,8 @@ pub(super) const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
     AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
-/// The lowest tag for raw requests, which bypass a tenant's client state machine. That state machine ignores their
-/// responses.
+/// The lowest tag for raw requests: those that are sent directly on a tenant's connection, bypassing the client's state
+/// machine. The state machine ignores responses with such tags.
 const FIRST_TAG: u64 = 1 << 50;
 
 pub(super) fn user_of(client_id: u8) -> &'static str {
@@ -62,7 +64,7 @@ pub(super) fn stranger(client_id: u8) -> Caller {
     Caller::from_address(SocketAddr::from(([10, 0, 0, 1], u16::from(client_id))))
 }
 
-/// A client with a certificate for its user.
+/// The caller of a client that presents a certificate for its user.
 pub(super) fn certified(client_id: u8) -> Caller {
     stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
 }
@@ -157,7 +159,8 @@ impl World {
         None
     }
 
-    /// Tries to hijack another user's session, with a copy of the session's latest write or with a keep-alive.
+    /// Builds a request that tries to hijack another user's session: either a copy of the session's latest write, or a
+    /// keep-alive.
     fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
         let key @ (session, sequence) = self.rights.latest_owned_write?;
         let write = &self.model_check.writes[&key];

@@ -3,10 +3,12 @@
 //! | waiter | awaited event | required reaction | bound in election timeouts |
 //! | --- | --- | --- | --- |
 //! | a watch | a key of the watch has changed | the client gets the event | 1 |
-//! | a claim with n permits | its key is among the n oldest in the queue | its client holds it or reads the queue | 1 |
+//! | a claim with n permits | its key is among the queue's n oldest | the client gets a permit or reads the queue | 1 |
 //! | an observer | the election has a new leader or a new value | the observer reads the election's leader | 1 |
 //! | the users of a lease | the lease's time is up | the cluster's leader proposes the batch that ends it | 2 |
 //! | an operator | a change of the configuration is committed | the leader takes its next step to end the epoch | 2 |
+//!
+//! A *claim* is a client's attempt to obtain a lock, a permit of a semaphore, or the leadership of an election.
 //!
 //! The bounds are short because each rule covers only the wake-up itself, during which no request is pending. The
 //! oracle `availability` bounds the duration of the requests that follow.
@@ -14,16 +16,16 @@
 //! # Why correct code never violates the rules for clients
 //! The *path* of a client is the client, its connections, and the members at their ends. Waiting time counts only while
 //! the client runs, every message on the path is timely, and every member on the path is undisturbed and has executed
-//! the change. Such a member sends the event at the end of its turn, or refuses the watch. At worst the client must
-//! first open the watch, or consume earlier events and return their credit. That takes only a few timely messages. A
-//! refusal or a closed connection makes the client back off, so counting resumes only after the longest backoff. No
-//! time counts while the client uses a connection that has lost a message, because that message may have opened the
-//! watch or returned credit.
+//! the change. Such a member either refuses the watch, or sends the event in the same iteration of its event loop. At
+//! worst the client must first open the watch, or consume earlier events and return their flow-control credit. That
+//! takes only a few timely messages. A refusal or a closed connection makes the client back off, so counting resumes
+//! only after the longest backoff. Waiting time does not count while the client uses a connection that has lost a
+//! message, because the lost message may have been the one that opens the watch or returns credit.
 //!
 //! A recipe (a claim or an observer) without a pending request has a watch that starts at the revision after its last
-//! read. If a claim's key has become one of the n oldest since that read, a watched key ahead of it in the queue was
-//! deleted. If an election's leader has changed since an observer's read, the watched key has changed too. Either event
-//! makes the recipe send a request.
+//! read. If a claim's key has become one of the n oldest since that read, then a watched key ahead of it in the queue
+//! must have been deleted. If an election's leader has changed since an observer's read, then the watched key must have
+//! changed too. Either event makes the recipe send a request.
 //!
 //! # Why correct code never violates the rules for the leader
 //! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
@@ -106,7 +108,8 @@ impl Waiters {
                 self.allow_backoff(client_id, now);
             }
             ClientInput::Connected { .. } => self.disturb(client_id, now),
-            // A fragment of a large revision is progress that the application does not see.
+            // The events of a large revision arrive in fragments. Each fragment is progress, although the application
+            // sees no event yet.
             ClientInput::Received { response: ClientResponse::Events { from, next, payload, .. }, .. }
                 if from == next && !payload.is_empty() =>
             {

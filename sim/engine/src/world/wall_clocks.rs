@@ -6,12 +6,13 @@ use iosdb_core::{Batch, Digest, NodeId, Note, Output, Span, UnixTime};
 
 /// The true time of day at the start of a run, in January 2027.
 const START: Span = Span::secs(1_800_000_000);
-/// The error of a clock is drawn again at this interval, so the clock jumps forward or back.
+/// A clock's offset from the true time is drawn again at this interval, so the clock jumps forward or back.
 const JUMP_PERIOD: Span = Span::millis(300);
 
 impl World {
-    /// A member's wall clock, in nanoseconds since 1970. The error is usually small, because the store's time of day
-    /// never goes back: one reading that is far ahead would freeze the store's time for the rest of the run.
+    /// A member's wall clock, in nanoseconds since 1970. Large offsets from the true time are drawn only rarely. The
+    /// reason is that the store's time of day never goes back, so one reading that is far ahead freezes the store's
+    /// time for the rest of the run.
     pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
         let draw = |high, salt| {
             self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / JUMP_PERIOD.0, salt])
@@ -20,7 +21,8 @@ impl World {
         START.0 + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
     }
 
-    /// Records the clock of a leader for each batch that no leader has proposed before.
+    /// Records `unix_ns`, the leader's wall-clock time, for each batch in `outputs` that is proposed for the first
+    /// time.
     pub(super) fn record_proposal_times(&mut self, unix_ns: u64, outputs: &[Output]) {
         for output in outputs {
             if let Output::Note(Note::Proposed { digest, .. }) = output {
@@ -33,7 +35,7 @@ impl World {
     /// batch carries no time of day.
     pub(super) fn check_time_of_day(&self, digest: Digest, timed_batch: Option<&Batch>) -> Result<UnixTime, String> {
         let time = timed_batch.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
-        // A cluster with upgrades, or a restored one, may not have reached the level that adds stamps.
+        // During a rolling upgrade or after a restore, the cluster may be below the feature level that adds stamps.
         let may_lack_time = timed_batch.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
         match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !may_lack_time) {
             Some(clock) => {

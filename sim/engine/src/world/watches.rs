@@ -1,8 +1,9 @@
 //! Clients that watch keys, and the check of every answer they get.
 //!
 //! The [model](crate::store_model) knows every change of the store. An answer that covers a range of revisions must
-//! hold exactly those changes in the range that match the watch. This one comparison covers all guarantees: order, no
-//! repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
+//! hold exactly those changes in the range that match the watch. This one comparison checks all guarantees of a watch:
+//! events arrive in order, none is repeated or missing, the events of one revision arrive together, and no progress
+//! report goes beyond an undelivered event.
 
 use super::{
     Phase, World, claims::is_claim_key, client::SimClient, etcd::is_etcd_key, event_queue::Class, scheduled::Scheduled,
@@ -27,15 +28,16 @@ use std::collections::BTreeMap;
 /// The longest time that a client takes to consume an answer.
 pub(super) const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
-/// A cursor into the model's changes. Earlier changes have been passed on to the check of claims and to the check of
-/// the clients' history.
+/// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
+/// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
 #[derive(Debug)]
 pub struct ChangeLog {
     /// The first revision that is not recorded yet.
     next: Revision,
     /// The revision of the last recorded change.
     latest: Revision,
-    /// The revisions that the clients' history omits, such as those of other workloads.
+    /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
+    /// requests and etcd clients.
     left_out: LeftOut,
 }
 
@@ -67,7 +69,7 @@ impl ChangeLog {
         self.next = revision.next();
     }
 
-    /// Removes the effects of other workloads from an outcome, because the history does not contain them.
+    /// Removes the effects of other workloads from an outcome, because the clients' history omits those workloads.
     pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
         self.left_out.remove_from(&mut outcome);
         outcome
@@ -88,7 +90,7 @@ impl World {
             let change_number = history::store::change_count(revision);
             let changes = self.model_check.model.changes_in(revision, revision.next()).to_vec();
             if changes.is_empty() {
-                // No change has this revision, because a request made the store skip it.
+                // No change has this revision, because a request made the store skip the revision.
                 self.change_log.left_out.add(change_number, false, false);
             }
             // One request may change a key several times, and only its last change decides whether the key exists.
@@ -192,13 +194,14 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted, or if the
-    /// refusal is a denial, which the oracle `rights` checks. The client then restarts the watch.
+    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted, or if access
+    /// was denied (the oracle `rights` checks denials). After a valid refusal, the client restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
         let Some(SimWatch { next, .. }) = client.watches.remove(&watch) else { return };
-        // A restored state cannot be watched below its first revision, even before the cluster has started.
+        // The state of a restored cluster cannot be watched below its first revision. That limit applies even before
+        // the cluster has started.
         let oldest_available = self.model_check.model.state().oldest.max(Revision(1));
         match why {
             WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => {
@@ -229,7 +232,7 @@ impl World {
     pub(super) fn lagging_watches(&self, client: &SimClient) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            // A stale watch never counts as lagging: it may be served by a member that never rejoins the others.
+            // A watch with the flag `stale` never counts as lagging: its member may stay partitioned forever.
             !filter.stale && self.matching_changes(filter, watch.next, self.change_log.next).next().is_some()
         };
         client.watches.iter().filter(move |(_, watch)| is_lagging(watch)).map(|(id, watch)| (*id, watch.next))
@@ -258,7 +261,7 @@ mod tests {
     const EVENTS: [Event<'_>; 4] = [put(2, b"a"), put(3, b"b"), put(3, b"c"), put(4, b"d")];
 
     /// A world in which `EVENTS` happened and revision 2 is compacted. Its first client has a watch from revision 2.
-    fn watched() -> (World, WatchId) {
+    fn world_with_watch() -> (World, WatchId) {
         let mut world = World::default();
         world.reset(&Scenario { seed: 7, ..Scenario::default() });
         world.begin();
@@ -276,7 +279,7 @@ mod tests {
     type Answers<'a> = &'a [(&'a [Event<'a>], u64)];
 
     fn violated_oracle(answers: Answers<'_>) -> Option<Oracle> {
-        let (mut world, watch) = watched();
+        let (mut world, watch) = world_with_watch();
         for (events, next) in answers {
             world.check_events(0, watch, Revision(*next), &encode_list(events).into());
         }
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn a_watch_is_refused_only_for_compacted_events() {
         for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch)), (4, Some(Oracle::Watch))] {
-            let (mut world, watch) = watched();
+            let (mut world, watch) = world_with_watch();
             world.watch_ended(0, watch, &WatchEnd::Refused(Refusal::Compacted { oldest: Revision(oldest) }));
             assert_eq!(world.outcome.violation.map(|violation| violation.oracle), expected);
         }

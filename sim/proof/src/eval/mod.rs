@@ -2,7 +2,8 @@
 //! the proof uses.
 //!
 //! Each relation of the state is a sorted table, and [`plan`] turns each guard into nested scans of these tables. The
-//! caller supplies the values of the sorts and the meaning of the fixed symbols. Ghost relations are left out.
+//! caller supplies the values of each sort (type), and the meaning of the *fixed* symbols, which no action changes.
+//! Ghost relations, which only the proof reads, are left out.
 
 mod plan;
 #[cfg(test)]
@@ -35,7 +36,7 @@ pub trait Interpretation {
 #[derive(Debug)]
 pub struct State<'p> {
     program: &'p Program,
-    /// For each relation, one table for each of its column orders.
+    /// For each relation, one table for each column order in which scans read it, like the indexes of a database.
     tables: Vec<Vec<BTreeSet<Row>>>,
     variables: Vec<Value>,
     changes: Vec<Change>,
@@ -55,15 +56,16 @@ impl<'p> State<'p> {
     }
 
     /// Performs an action. `action` is its position in the signatures given to [`Program::new`]. If the action's guards
-    /// do not hold, the state is unchanged, and the error names the first guard that cannot be satisfied while all
-    /// earlier guards are.
+    /// do not hold, the state is unchanged, and the error names the first guard that cannot be satisfied together with
+    /// all earlier guards.
     pub fn step(&mut self, fixed: &dyn Interpretation, action: usize, arguments: &[Value]) -> Result<(), &'p str> {
         let plan = &self.program.actions[action];
         assert_eq!(arguments.len(), plan.supplied_parameters.len(), "wrong number of arguments for {}", plan.name);
         let Self { tables, variables, changes, .. } = self;
         plan.supplied_parameters.iter().zip(arguments).for_each(|(parameter, value)| variables[*parameter] = *value);
         let mut search = Search { fixed, tables, variables, changes };
-        if plan.guards.last().is_some_and(|(_, all)| !search.finds(all)) {
+        // The query of each guard includes all earlier guards, so the last query checks them all.
+        if plan.guards.last().is_some_and(|(_, all_guards)| !search.finds(all_guards)) {
             let (name, _) = plan
                 .guards
                 .iter()

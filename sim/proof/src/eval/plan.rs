@@ -2,7 +2,8 @@
 //!
 //! Every formula becomes a search for values that satisfy a list of conditions: `forall` searches for a counterexample.
 //! A condition is tested as soon as its variables have values. If a condition requires a relation to hold for a
-//! variable, the variable takes its values from the rows of that relation. Otherwise it ranges over its whole sort.
+//! variable, the variable takes its values from the rows of that relation. Otherwise the variable ranges over all
+//! values of its sort (its type).
 
 use super::ARITY_MAX;
 use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, Update, VariableId};
@@ -29,7 +30,9 @@ pub(super) struct ActionPlan {
 
 #[derive(Debug)]
 pub(super) enum Query {
+    /// Succeeds if a relation of the state holds for the arguments.
     Stored(SymbolId, Vec<Term>),
+    /// Succeeds if a relation that never changes holds for the arguments.
     Fixed(SymbolId, Vec<Term>),
     Equal(Term, Term),
     Less(Term, Term),
@@ -39,7 +42,8 @@ pub(super) enum Query {
     Scan(Scan, Box<Query>),
     /// Succeeds if the inner query succeeds for some value of the sort.
     Enumerate(VariableId, SortId, Box<Query>),
-    /// Records a change and fails, so that the search visits every solution.
+    /// Records a change of a relation. This query always fails, so that the search backtracks and visits every
+    /// solution.
     Change {
         relation: SymbolId,
         arguments: Vec<Term>,
@@ -50,7 +54,8 @@ pub(super) enum Query {
 #[derive(Debug)]
 pub(super) struct Scan {
     pub relation: SymbolId,
-    /// Which of the relation's tables to scan. That table has the columns of `key` first, then those of `variables`.
+    /// Which of the relation's tables to scan; there is one table per column order. That table has the columns of `key`
+    /// first, then those of `variables`.
     pub table: usize,
     pub key: Vec<Term>,
     /// A lower bound of the first variable.
@@ -78,7 +83,7 @@ impl Program {
         &self.model
     }
 
-    /// The name of an action, and its parameters that are not open.
+    /// The name of an action, and the parameters that the caller must supply.
     pub fn signature(&self, action: usize) -> (&str, &[VariableId]) {
         (&self.actions[action].name, &self.actions[action].supplied_parameters)
     }
@@ -129,7 +134,8 @@ impl Planner<'_> {
         self.search(variables.clone(), conditions, Some(change))
     }
 
-    /// A query that searches for values of `unbound` that satisfy the conditions, and runs `last` for each solution.
+    /// A query that searches for values of `unbound` that satisfy the conditions. The query runs `last` for each
+    /// solution.
     fn search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
         let (waiting, ready): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|(it, _)| mentions(it, &unbound));
         let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.test(condition)).collect();

@@ -14,7 +14,7 @@ fn hash(words: impl IntoIterator<Item = u64>) -> u64 {
     words.into_iter().fold(1, |hash: u64, word| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)) >> 8
 }
 
-/// A random meaning for every symbol, and an evaluator that tries all values.
+/// Gives every symbol a random interpretation, and evaluates quantifiers by trying all values.
 struct Naive<'m> {
     model: &'m Model,
     seed: u64,
@@ -96,7 +96,7 @@ fn set(state: &mut State, relation: SymbolId, row: Row, is_present: bool) {
     }
 }
 
-/// The parameters for which the test passes no argument. The evaluator must find their values.
+/// The *open* parameters: those for which the test passes no argument. The evaluator must find their values.
 fn open_parameters(model: &Model, action: &Action) -> Vec<VariableId> {
     let is_open = |parameter: &VariableId| ["n", "w", "j"].contains(&model.variables[*parameter].name.as_str());
     action.parameters.iter().copied().filter(is_open).collect()

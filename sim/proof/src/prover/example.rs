@@ -1,4 +1,4 @@
-//! Finds small examples, and describes them in words.
+//! Finds small examples of the model's states and steps, such as counterexamples, and describes them in words.
 //!
 //! An example begins in a state that satisfies all invariants. That state need not be reachable.
 
@@ -13,20 +13,22 @@ use std::collections::BTreeSet;
 pub struct Example<'a> {
     /// The goal that is false in the example.
     pub broken: Option<&'a Named>,
+    /// The description of the example, for people to read.
     pub words: String,
 }
 
-/// Finds an example of `state` in which one of `goals` is false. Without goals, any example will do.
+/// Finds an example in which one of `goals` is false. `state` says where the goals are evaluated, such as in the
+/// initial state or after an action. Without goals, any example will do.
 pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Option<Example<'a>>, String> {
     for sizes in &model.example_sizes {
-        let grounding = question(model, sizes, state, goals);
+        let grounding = build_query(model, sizes, state, goals);
         let mut solver = Solver::start()?;
         // The logic `QF_FD` makes z3 use its SAT solver.
         solver.tell(&format!("(set-logic QF_FD) {}", grounding.text))?;
         if solver.is_satisfiable()? {
             let solution = Solution { model, truths: minimize(model, &grounding, &mut solver)?, grounding };
             let broken = goals.iter().copied().find(|goal| solution.truths.contains(&broken_proposition(goal)));
-            return Ok(Some(Example { broken, words: solution.words(state, broken) }));
+            return Ok(Some(Example { broken, words: solution.describe(state, broken) }));
         }
     }
     Ok(None)
@@ -42,7 +44,9 @@ fn split_forall(goal: &Named) -> (&[VariableId], &Formula) {
     if let Formula::Forall(variables, body) = &goal.formula { (variables, body) } else { (&[], &goal.formula) }
 }
 
-fn question<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named]) -> Grounding<'a> {
+/// Builds the solver's input: the assumptions hold, and at least one goal is false (if there are goals). `sizes` has
+/// the number of values of each sort (type).
+fn build_query<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named]) -> Grounding<'a> {
     let mut grounding = Grounding::new(model, sizes.to_vec());
     let mut assumptions: Vec<&Named> = model.axioms.iter().chain(&model.example_rules).collect();
     if !matches!(state, State::Initial) {
@@ -88,11 +92,12 @@ fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result
 struct Solution<'a> {
     model: &'a Model,
     grounding: Grounding<'a>,
+    /// The names of the propositions that are true in the solution.
     truths: BTreeSet<String>,
 }
 
 impl Solution<'_> {
-    fn words(&self, state: State, broken: Option<&Named>) -> String {
+    fn describe(&self, state: State, broken: Option<&Named>) -> String {
         let [mut given, mut before, mut ghosts, mut step, mut after]: [Vec<String>; 5] = Default::default();
         for (id, symbol) in self.model.symbols.iter().enumerate().filter(|(_, symbol)| !self.is_arithmetic(symbol)) {
             let is_updated = matches!(state, State::After(action) if action.changes(id));
@@ -112,9 +117,9 @@ impl Solution<'_> {
             }
         }
         if let State::After(action) = state {
-            step.push(self.call(&action.name, &action.parameters));
+            step.push(self.format_call(&action.name, &action.parameters));
         }
-        let broken = broken.iter().map(|goal| self.call(&goal.name, split_forall(goal).0)).collect();
+        let broken = broken.iter().map(|goal| self.format_call(&goal.name, split_forall(goal).0)).collect();
         let parts = [
             ("given", given),
             ("before", before),
@@ -140,7 +145,8 @@ impl Solution<'_> {
         self.model.sentence(symbol, &sorts.zip(tuple).map(|(sort, value)| self.name(sort, *value)).collect::<Vec<_>>())
     }
 
-    fn call(&self, name: &str, variables: &[VariableId]) -> String {
+    /// Formats an action or a goal with the values of its variables, like a function call.
+    fn format_call(&self, name: &str, variables: &[VariableId]) -> String {
         let assignment = |id: &VariableId| {
             let variable = &self.model.variables[*id];
             format!("{} = {}", variable.name, self.value(variable.sort, |value| choice(*id, value)))

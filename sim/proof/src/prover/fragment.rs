@@ -1,8 +1,9 @@
-//! Checks that each question to the solver is decidable, as in *Paxos Made EPR* (Padon, Losa, Sagiv and Shoham, 2017).
+//! Checks that each query to the SMT solver is in a decidable fragment of first-order logic, as in *Paxos Made EPR*
+//! (Padon, Losa, Sagiv and Shoham, 2017).
 //!
 //! The check builds a graph of sorts. A function adds an edge from the sort of each argument to the sort of the result.
-//! "For all x there is a y" adds an edge from the sort of x to the sort of y. If the edges form no cycle, a question
-//! has finitely many ground terms, and the solver's search ends.
+//! A quantifier alternation, "for all x there is a y", adds an edge from the sort of x to the sort of y. If the edges
+//! form no cycle, the query has finitely many ground terms, so the solver terminates.
 
 use super::smt::State;
 use crate::model::{Formula, Model, SortId, Term, VariableId};
@@ -13,7 +14,7 @@ pub struct SortGraph<'a> {
     edges: BTreeSet<(SortId, SortId)>,
 }
 
-/// Whether `formula`, as an assumption, adds no edge to the graph of sorts.
+/// Whether assuming `formula` adds no edge to the graph of sorts, because no "there is" depends on a "for all".
 pub fn is_universal(model: &Model, formula: &Formula) -> bool {
     let mut graph = SortGraph { model, edges: BTreeSet::new() };
     graph.add(formula, true, State::Current, &[]);
@@ -28,7 +29,8 @@ impl<'a> SortGraph<'a> {
         Self { model, edges: edges.collect() }
     }
 
-    /// Adds the edges for the claim that `formula` has the truth value `holds`, for all values of `outer`.
+    /// Adds the edges for the claim that `formula` has the truth value `holds` in `state`. `outer` lists the
+    /// universally quantified variables that enclose the formula.
     pub fn add(&mut self, formula: &Formula, holds: bool, state: State, outer: &[VariableId]) {
         match formula {
             Formula::Holds(relation, arguments) => {

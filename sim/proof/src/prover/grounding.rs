@@ -1,5 +1,5 @@
-//! Translates the model to propositional logic, for sorts with only a few values. Only the search for examples needs
-//! this translation.
+//! Translates the model to propositional logic, by giving each sort (type) a small, fixed number of values. Only the
+//! search for examples needs this translation.
 
 use super::smt::{State, apply};
 use crate::model::{Action, Formula, Model, SortId, SymbolId, Term, VariableId};
@@ -15,6 +15,8 @@ pub fn any(parts: impl IntoIterator<Item = String>) -> String {
     join("or", FALSE, TRUE, parts)
 }
 
+/// Joins `parts` with `operator`. Parts equal to `neutral` are dropped. If any part equals `decisive`, then `decisive`
+/// is the result.
 fn join(operator: &str, neutral: &str, decisive: &str, parts: impl IntoIterator<Item = String>) -> String {
     let undecided_parts =
         parts.into_iter().filter(|part| part != neutral).map(|part| (part != decisive).then_some(part));
@@ -33,7 +35,7 @@ pub fn not(formula: &str) -> String {
     }
 }
 
-/// The proposition that `tuple` is in a relation. For a function, `tuple` is the arguments, then the result.
+/// The proposition that `tuple` is in a relation. For a function, `tuple` holds the arguments followed by the result.
 pub fn fact(symbol: SymbolId, tuple: &[usize]) -> String {
     tuple.iter().fold(format!("f{symbol}"), |name, value| format!("{name}.{value}"))
 }
@@ -90,6 +92,7 @@ impl<'a> Grounding<'a> {
         self.propositions.push(name);
     }
 
+    /// Declares one proposition for each value of `sort`, and asserts that exactly one of them is true.
     fn declare_one_of(&mut self, sort: SortId, name: impl Fn(usize) -> String) {
         for value in 0..self.sizes[sort] {
             self.declare(name(value));

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::model::{Action, Model, Named};
 
-/// The claim that `goal` holds in `state` if the assumptions hold in the current state.
+/// The claim that `goal` holds in `state` if the assumptions hold in the current state. `state` is the initial state,
+/// the current state itself, or the state after an action.
 pub struct Obligation<'a> {
     model: &'a Model,
     assumptions: Vec<&'a Named>,
@@ -32,6 +33,7 @@ pub fn obligations(model: &Model) -> Result<Vec<Obligation<'_>>, String> {
     Ok(all)
 }
 
+/// The invariants that read a relation which `action` changes. The action trivially preserves all other invariants.
 pub fn affected_invariants<'a>(model: &'a Model, action: &'a Action) -> impl Iterator<Item = &'a Named> {
     model.invariants.iter().filter(|invariant| invariant.formula.reads(&|relation| action.changes(relation)))
 }
@@ -50,7 +52,7 @@ impl<'a> Obligation<'a> {
 
     pub fn title(&self) -> String {
         match self.state {
-            State::Initial => format!("{} holds at first", self.goal.name),
+            State::Initial => format!("{} holds initially", self.goal.name),
             State::Current => format!("{} follows from the invariants", self.goal.name),
             State::After(action) => format!("{} preserves {}", action.name, self.goal.name),
         }

@@ -1,5 +1,5 @@
 //! Proves a model with the solver `z3`. Also shows that the proof is not vacuous: every action is possible, and every
-//! guard is needed.
+//! guard (a precondition of an action) is needed.
 
 mod example;
 mod fragment;
@@ -15,14 +15,15 @@ use induction::{Obligation, affected_invariants, obligations};
 use smt::State;
 use std::{num::NonZero, thread};
 
-/// Proves the theorems for sorts of any size. Returns the number of obligations.
+/// Proves the theorems for any size of the model's sorts (its types, such as members and views). Returns the number of
+/// proof obligations.
 pub fn prove(model: &Model) -> Result<usize, String> {
     let proved = in_parallel(&obligations(model)?, |obligation| {
         if obligation.holds()? {
             return Ok(());
         }
         let example = example::find(model, obligation.state, &[obligation.goal])?;
-        let hint = "  There is no small counterexample. Does `using` lack a name?\n";
+        let hint = "  There is no small counterexample. Does the `using` list lack an invariant or a lemma?\n";
         Err(format!("NOT PROVED: {}\n{}", obligation.title(), example.as_ref().map_or(hint, |it| &it.words)))
     });
     proved.map(|proved| proved.len())
@@ -55,7 +56,7 @@ pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
     })
 }
 
-/// Removes the guard with a name such as `accept.is_promised`.
+/// Removes the guard `name` from the model. A name has the form ACTION.GUARD, such as `accept.is_promised`.
 pub fn remove_guard(model: &mut Model, name: &str) -> Result<(), String> {
     for action in &mut model.actions {
         if let Some(position) = action.guards.iter().position(|guard| full_name(action, guard) == name) {

@@ -1,9 +1,9 @@
-//! Translates the model to SMT-LIB. Sorts are uninterpreted, so they may have any size. The proof trusts this
-//! translation.
+//! Translates the model to SMT-LIB. Sorts are uninterpreted, so they may have any size. This translation is not
+//! itself verified: the proof assumes that it is correct.
 
 use crate::model::{Action, Formula, Model, SymbolId, Term, VariableId};
 
-/// `(head part...)`, or only the head if there are no parts.
+/// Formats the S-expression `(head part...)`, or only the head if there are no parts.
 pub fn apply(head: &str, parts: impl IntoIterator<Item = String>) -> String {
     let parts: Vec<String> = parts.into_iter().collect();
     if parts.is_empty() { head.to_owned() } else { format!("({head} {})", parts.join(" ")) }
@@ -44,7 +44,7 @@ impl Smt<'_> {
         text
     }
 
-    /// Declares the parameters of `action`, and defines the relations that it changes.
+    /// Declares the parameters of `action`, and defines the new value of each relation that the action changes.
     pub fn effects(self, action: &Action) -> String {
         let declare = |variable: &VariableId| format!("(declare-const x{variable} {})\n", self.sort(*variable));
         let changed = (0..self.0.symbols.len()).filter(|relation| action.changes(*relation));

@@ -1,4 +1,4 @@
-//! Tests that need no solver. `sim/proof/check` itself shows that a proof can fail.
+//! Tests that need no solver. The script `sim/proof/check` runs the solver, and also checks that a proof can fail.
 
 use super::*;
 use crate::{PROTOCOL, parser::parse};
@@ -10,6 +10,7 @@ const LOCK: &str = r#"sort member: m, n
     action release(m) remove holds(m)
 "#;
 
+/// The titles of the proof obligations of the model in `text`. Fails if an obligation is not decidable.
 fn titles(text: &str) -> Result<Vec<String>, String> {
     obligations(&parse(text)?)?.iter().map(|it| it.require_decidable().map(|()| it.title())).collect()
 }
@@ -22,7 +23,7 @@ fn all_questions_about_the_protocol_are_decidable() {
 #[test]
 fn an_invariant_is_checked_in_the_initial_state_and_after_each_action_that_affects_it() {
     let titles = titles(&format!("{LOCK} invariant a: holds(m) invariant b: held(m) theorem c: held(m)")).unwrap();
-    assert_eq!(titles[..3], ["a holds at first", "b holds at first", "c follows from the invariants"]);
+    assert_eq!(titles[..3], ["a holds initially", "b holds initially", "c follows from the invariants"]);
     assert_eq!(titles[3..], ["take preserves a", "take preserves b", "release preserves a"]);
 }
 

@@ -70,6 +70,7 @@ fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapsho
     assert!(store.blank().restore(&head));
 }
 
+/// A range that continues a paged read at revision `at`. It also sees the first `changes` changes of the next revision.
 fn continuation(at: u64, changes: u64) -> Operation<'static> {
     Operation::Range(Range { at: Revision(at), continuation: Some(changes), ..Range::new(Keys::ALL) })
 }
@@ -91,7 +92,8 @@ fn a_read_continues_after_a_compaction_until_its_history_is_freed() {
         harness.run(&[put(b"b", b"2")]);
         harness.run(&[Operation::Compact { revision: Revision(revision) }]);
         assert!(state(&harness.store, Revision(2)).contains("compacted"), "a new read is refused at once");
-        // Each change takes about 160 bytes. The changes of revision 2 itself must be in memory too.
+        // The continued read needs all changes from revision 2 on, including those of revision 2 itself. Each change
+        // takes about 160 bytes, so the compacted changes fit into the 500 bytes only after the first compaction.
         assert_eq!(query(&harness.store, continuation(2, 0)) == at_start, revision == 4, "at revision {revision}");
         harness.store.audit().unwrap();
     }

@@ -1,4 +1,7 @@
-//! Tests of the quota with its reserve, and of alarms.
+//! Tests of the quota and of alarms.
+//!
+//! The *reserve* is a separate allowance for leases and for short keys with a lease. The *ceiling* is a size above the
+//! quota (here by 64 MiB), beyond which admission is stricter. `core/store/src/store/quota.rs` has the rules.
 
 use super::*;
 use iosdb_core::message::AlarmKind;
@@ -8,7 +11,7 @@ const FULL: Result<(), RequestError> = Err(RequestError::Full { limit: QUOTA });
 const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) };
 
-/// A store with the key `n`, a lease, and `megabytes` of junk.
+/// A store with the key `n`, a lease, and `megabytes` filler keys of 1 MiB each. Their names begin with `j`.
 fn full_store(megabytes: u8) -> Harness {
     let mut store = Store::new(Limits { quota_bytes: QUOTA, ..Limits::default() });
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };

@@ -74,7 +74,7 @@ impl<S: Service> Workload<S> {
             1 => encode(&[Operation::get(&key)]),
             _ => encode(&[Operation::put(&key, &value)]),
         };
-        // A client may acknowledge even requests that it has not sent.
+        // Sometimes the client acknowledges replies to requests that it has not even sent.
         let acked = Sequence(if self.random_below(50) == 0 { u64::MAX } else { self.random_below(sequence + 1) });
         Command::Request { session, sequence: Sequence(sequence + 1), acked, payload: payload.unwrap() }
     }

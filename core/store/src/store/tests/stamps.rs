@@ -1,4 +1,6 @@
-//! Tests of stamps: the time and the author of a change. The simulator's model checks the many kinds of history reads.
+//! Tests of stamps. A stamp is the time and the author of a change.
+//!
+//! The many kinds of history reads are not tested here, because the simulator checks them against its model.
 
 use super::*;
 use crate::store::history::Change;
@@ -25,11 +27,12 @@ fn read(store: &Store, operation: Operation<'_>) -> String {
     show(&reply)
 }
 
+/// The changes of `key`, newest first. An entry is shown as `key=value@created.modified.version^lease`.
 fn history(store: &Store, key: &[u8]) -> String {
     read(store, Operation::Changes(ChangeQuery { newest_first: true, ..ChangeQuery::new(Keys::One(key)) }))
 }
 
-fn parts(store: &mut Store) -> Vec<Vec<u8>> {
+fn snapshot_parts(store: &mut Store) -> Vec<Vec<u8>> {
     store.snapshot_begin();
     let next = || {
         let mut part = Vec::new();
@@ -39,7 +42,7 @@ fn parts(store: &mut Store) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn changes_have_authors_and_times_that_never_go_back() {
+fn changes_have_authors_and_monotonic_times() {
     let (store, ada) = (&mut Store::default(), client(1, "ios").logged_in("ada", 3).unwrap());
     run(store, 0, &ada, put(b"k", b"0"));
     run(store, 20, &client(2, "ada"), put(b"k", b"1"));
@@ -52,7 +55,7 @@ fn changes_have_authors_and_times_that_never_go_back() {
     assert_eq!(history(store, b"k"), expected);
     let revision_at = |millis| read(store, Operation::RevisionAt { time: UnixTime(millis) });
     assert_eq!([20, 499, 500].map(revision_at), ["4", "4", "5"]);
-    assert!(revision_at(19).ends_with("the oldest one that can be read is 1970-01-01T00:00:00.020Z"));
+    assert!(revision_at(19).ends_with("the oldest time that can be read is 1970-01-01T00:00:00.020Z"));
 }
 
 #[test]
@@ -64,7 +67,7 @@ fn a_restore_keeps_stamps_and_corrects_a_time_in_the_future() {
     run(store, 9000, &client(4, "writer"), Operation::put_with_lease(b"l", b"", LeaseId(7)));
     for (leases, authors, holder) in [(RestoredLeases::Keep, 3, Some("holder")), (RestoredLeases::Drop, 1, None)] {
         let restored = &mut store.blank();
-        assert!(parts(store).iter().filter(|part| !is_change(part)).all(|part| restored.restore(part)));
+        assert!(snapshot_parts(store).iter().filter(|part| !is_change(part)).all(|part| restored.restore(part)));
         restored.prepare_restore(leases);
         restored.start_restored(100);
         run(restored, 30, &ada, put(b"k", b"2"));
@@ -76,7 +79,7 @@ fn a_restore_keeps_stamps_and_corrects_a_time_in_the_future() {
 }
 
 #[test]
-fn a_client_that_invents_names_cannot_crowd_out_other_authors_and_its_rows_are_freed() {
+fn a_client_with_many_program_names_cannot_fill_the_author_table_and_unused_authors_are_freed() {
     let store = &mut Store::with_work_limits(Limits::default(), WorkLimits { authors: 16, ..WorkLimits::DEFAULT });
     let mut write = |host, name: &str| {
         run(store, 5, &client(host, name), put(name.as_bytes(), b""));
@@ -98,14 +101,14 @@ fn a_client_that_invents_names_cannot_crowd_out_other_authors_and_its_rows_are_f
 fn a_stamp_adds_at_most_16_bytes_to_a_change() {
     type PlainEntry = (Box<[u8]>, Metadata, Position, u64);
     type PlainChange = (Revision, Key, Option<PlainEntry>, bool);
-    // A change that creates a key adds an entry too.
+    // A change that creates a key also adds an `Entry`, so the cost is 8 bytes in the change plus 8 in the entry.
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
     let [plain, stamped] = [0, 5].map(|millis| {
         let store = &mut Store::default();
         (0..200)
             .for_each(|number| _ = run(store, millis, &client(number % 4, "ios ada@web1"), put(&[number / 2], b"")));
-        parts(store).concat().len()
+        snapshot_parts(store).concat().len()
     });
     assert_eq!((stamped - plain) / 200, 14, "bytes in a snapshot");
 }
@@ -115,7 +118,7 @@ fn damaged_stamps_of_a_snapshot_cause_no_panic() {
     let store = &mut Store::default();
     run(store, 5, &client(1, "a"), Operation::Grant { lease: LeaseId(7), ttl: TTL_MAX });
     (2..4).for_each(|host| _ = run(store, 5, &client(host, "b"), Operation::put_with_lease(b"k", b"", LeaseId(7))));
-    let parts = parts(store);
+    let parts = snapshot_parts(store);
     for (number, offset) in (0..parts.len()).flat_map(|number| (0..parts[number].len()).map(move |at| (number, at))) {
         let (mut damaged, mut copy) = (parts.clone(), store.blank());
         damaged[number][offset] ^= 1;

@@ -23,7 +23,7 @@ use iosdb_core::{
 };
 
 impl Users {
-    /// The user of a caller, or `None` for a member.
+    /// The name and record of the caller's user, or `None` if the caller is a member of the cluster.
     pub(super) fn user_of<'c>(&self, caller: CallerRef<'c>) -> Result<Option<(&'c str, &User)>, Denial> {
         match caller.principal() {
             Principal::Nobody => Err(Denial::NoUser),
@@ -54,6 +54,7 @@ fn auth_request(action: Action<'_>) -> Option<AuthRequest<'_>> {
     if let Action::Request(request) = action { Operation::auth_of(request) } else { None }
 }
 
+/// Whether only members of the cluster may send this request. Not even `root` may.
 fn is_for_members(request: AuthRequest<'_>) -> bool {
     use AuthRequest::{IssueToken, PasswordOf, RenewToken, ShowToken};
     matches!(request, PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. })
@@ -103,10 +104,10 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    /// The number of *hops* so far. The check of one key range may need intervals of several roles. A hop is a step
-    /// from an interval of one role to an interval of another.
+    /// The number of *hops* so far. A role permits intervals of keys, and it may take intervals of several roles to
+    /// cover one requested range. A hop is a step from an interval of one role to an interval of another.
     hops: Cell<usize>,
-    /// The permissions of all `roles` in one role. It is built only after many hops.
+    /// The permissions of all `roles`, merged into one role. It is built only after many hops.
     merged: OnceCell<Role>,
     /// The leases whose keys have already been checked. A request may name the same lease many times.
     checked_leases: BTreeSet<LeaseId>,
@@ -191,8 +192,8 @@ impl<'s> Check<'s> {
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
-        // A single range may need a hop for each permission, and a request may have many ranges. So once the hops have
-        // cost as much as merging the roles would, the roles are merged into one.
+        // A single range may need a hop for each permission, and a request may have many ranges. Merging the roles
+        // costs about one step per permission. So the roles are merged once there have been more hops than permissions.
         let hops = self.hops.get();
         if hops > 0 && hops > self.roles.iter().map(|role| role.permissions.len()).sum() {
             let merge = || Role::from(self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>());
@@ -217,7 +218,7 @@ impl<'s> Check<'s> {
     fn may_write_keys_of(&self, lease: LeaseId) -> bool {
         let mut from: &[u8] = b"";
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
-            let Some(range) = self.roles.iter().find_map(|role| role.writable.around(key.as_slice())) else {
+            let Some(range) = self.roles.iter().find_map(|role| role.writable.containing(key.as_slice())) else {
                 return false;
             };
             let Some(end) = &range.end else { break };

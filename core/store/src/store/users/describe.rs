@@ -7,11 +7,11 @@ use crate::{
 use alloc::{format, string::String};
 use iosdb_core::rights::Action;
 
-/// A summary shows at most this many bytes of a key. It shows the details of an auth request only if the request has at
-/// most this many bytes.
+/// A summary shows at most this many bytes of a key. The same limit applies to auth requests: a summary shows the
+/// details of such a request only if the request has at most this many bytes.
 const SHOWN_LENGTH: usize = 200;
 
-/// Names the first operation of a refused action, with its first key.
+/// Summarizes a refused action: the name of the action's first operation, and the first key of that operation.
 pub fn summarize(action: Action<'_>) -> Option<String> {
     let with_key = |name, key: &[u8]| format!("{name} \"{}\"", key[..key.len().min(SHOWN_LENGTH)].escape_ascii());
     let request = match action {
@@ -36,8 +36,9 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
     Some(detailed.unwrap_or_else(|| operation.name().into()))
 }
 
-/// Describes a request that changed users, roles or alarms, compacted the history, raised the revision, or began to
-/// follow the stream of changes.
+/// Describes an executed request for the audit log. Returns `None` if the request failed or is not audited. A request
+/// is audited if it changes users, roles or alarms, compacts the history, raises the revision, or begins to follow the
+/// stream of changes.
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
     let text = match List::new(request).into_iter().next()?? {
         Operation::Auth(request) => describe_change(request)?,

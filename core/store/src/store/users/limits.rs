@@ -42,6 +42,7 @@ impl Quotas {
         }
     }
 
+    /// The prefix of the quota that covers `key`, if any.
     fn prefix_of(&self, key: &[u8]) -> Option<&Vec<u8>> {
         let (prefix, _) = self.used.range::<[u8], _>(up_to(key)).next_back()?;
         key.starts_with(prefix).then_some(prefix)
@@ -127,12 +128,12 @@ impl Store {
         let Quotas { limits, used } = &self.users.quotas;
         if used.len() < limits.len() {
             let new = limits.keys().filter(|prefix| !used.contains_key(*prefix));
-            let counted: Vec<_> = new.map(|prefix| (prefix.clone(), self.bytes_below(prefix))).collect();
+            let counted: Vec<_> = new.map(|prefix| (prefix.clone(), self.bytes_with_prefix(prefix))).collect();
             self.users.quotas.used.extend(counted);
         }
     }
 
-    fn bytes_below(&self, prefix: &[u8]) -> u64 {
+    fn bytes_with_prefix(&self, prefix: &[u8]) -> u64 {
         let end = &mut Vec::new();
         let entries = self.entries_at(Keys::with_prefix(prefix, b"", end), ReadView::CURRENT);
         entries.filter_map(|(key, entry)| Some(entry?.weight(key))).sum()
@@ -164,7 +165,7 @@ impl Store {
 
     pub(in crate::store) fn audit_quotas(&self) -> AuditResult {
         let Quotas { limits, used } = &self.users.quotas;
-        let counted = limits.keys().map(|prefix| (prefix.clone(), self.bytes_below(prefix))).collect();
+        let counted = limits.keys().map(|prefix| (prefix.clone(), self.bytes_with_prefix(prefix))).collect();
         audit::compare("bytes below the prefixes with a quota", used, &counted)
     }
 }

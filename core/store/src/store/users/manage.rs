@@ -77,8 +77,9 @@ impl Users {
         Ok(AuthReply::Done)
     }
 
+    /// Executes a request that advances the auth revision. The caller increments the revision on success.
     fn change(&mut self, request: AuthRequest<'_>) -> Result<(), AuthError> {
-        let revision = NonZeroU64::MIN.saturating_add(self.status.revision);
+        let next_revision = NonZeroU64::MIN.saturating_add(self.status.revision);
         match request {
             AuthRequest::DeleteUser { name: ROOT }
             | AuthRequest::DeleteRole { name: ROOT }
@@ -97,7 +98,7 @@ impl Users {
                 require(!self.users.contains_key(name), AuthError::UserExists)?;
                 require(self.users.len() < NAMES_MAX, AuthError::TooLarge)?;
                 let (password, roles) = (password.map(String::from), BTreeSet::new());
-                self.set_user(name, User { id: revision, password, version: revision.get(), roles })?;
+                self.set_user(name, User { id: next_revision, password, version: next_revision.get(), roles })?;
             }
             AuthRequest::DeleteUser { name } => {
                 self.users.set(name.into(), None).ok_or(AuthError::UserNotFound)?;
@@ -115,7 +116,8 @@ impl Users {
             AuthRequest::SetTokenTtl(ttl) => self.set_token_ttl(ttl)?,
             AuthRequest::SetPassword { name, password } => {
                 let user = self.user(name)?.clone();
-                self.set_user(name, User { password: password.map(String::from), version: revision.get(), ..user })?;
+                let version = next_revision.get();
+                self.set_user(name, User { password: password.map(String::from), version, ..user })?;
             }
             AuthRequest::GrantRole { user: name, role } => {
                 let mut user = self.user(name)?.clone();
@@ -208,6 +210,7 @@ impl Users {
         Ok(())
     }
 
+    /// Looks up a valid token: it has not expired, and its user still has the same password.
     fn token(&self, hash: &TokenHash, log_time: Time) -> Result<&Token, AuthError> {
         let is_current = |token: &&Token| self.user(&token.user).is_ok_and(|user| user.version == token.version);
         self.tokens

@@ -55,7 +55,7 @@ struct User {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Users {
     pub status: AuthStatus,
-    /// Whether the cluster's level supports users.
+    /// Whether the cluster's level (the version of its log format) supports users.
     pub has_level: bool,
     users: Table<String, User, USER>,
     roles: Table<String, Role, ROLE>,
@@ -80,6 +80,7 @@ impl Users {
         self.has_level || self.status.revision > 0
     }
 
+    /// Combines `state`, the hash of the rest of the store, with the hash of the users, roles and other tables here.
     pub fn hash_with(&self, state: u64) -> u64 {
         let AuthStatus { is_enabled, revision } = self.status;
         let users = self.users.hash ^ self.limits.hash ^ self.quotas.limits.hash ^ self.token_ttl.hash;
@@ -105,7 +106,7 @@ impl Users {
         self.set_owner(lease, self.identify(caller).ok().flatten());
     }
 
-    /// Returns the previous owner.
+    /// Sets or removes the owner of a lease. Returns the previous owner.
     pub fn set_owner(&mut self, lease: LeaseId, owner: Option<NonZeroU64>) -> Option<NonZeroU64> {
         let previous = self.owners.set(lease.0, owner);
         previous.into_iter().for_each(|user| self.lease_counts.subtract(Tenant(user.get()), 1));

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Permission>", into = "Vec<Permission>")]
 pub(super) struct Role {
-    /// Sorted by their keys.
+    /// The permissions, sorted by their keys.
     pub permissions: Vec<Permission>,
     pub readable: Intervals,
     pub writable: Intervals,
@@ -20,7 +20,9 @@ pub(super) struct Role {
 
 impl From<Vec<Permission>> for Role {
     fn from(permissions: Vec<Permission>) -> Self {
-        let intervals_except = |other| Intervals::of(permissions.iter().filter(|permission| permission.allow != other));
+        // A key is readable by every permission except a write-only one, and writable by all except a read-only one.
+        let intervals_except =
+            |excluded| Intervals::of(permissions.iter().filter(|permission| permission.allow != excluded));
         Self { readable: intervals_except(Allow::Write), writable: intervals_except(Allow::Read), permissions }
     }
 }
@@ -50,13 +52,13 @@ impl Intervals {
     }
 
     /// The interval that contains `key`.
-    pub fn around(&self, key: &[u8]) -> Option<&KeyRange> {
+    pub fn containing(&self, key: &[u8]) -> Option<&KeyRange> {
         let range = self.0[..self.0.partition_point(|range| range.first[..] <= *key)].last()?;
         range.end.as_ref().is_none_or(|end| *key < end[..]).then_some(range)
     }
 }
 
-/// Whether each of `keys` is in an interval of some role. For an empty range, only the lower bound is checked.
+/// Whether every key in `keys` is in an interval of some role. For an empty range, only the lower bound is checked.
 /// `hops` counts the work: it grows by one whenever an interval ends within `keys` and the next one must be found.
 pub(super) fn covers<'r>(
     roles: impl Iterator<Item = &'r Intervals> + Clone,
@@ -65,7 +67,7 @@ pub(super) fn covers<'r>(
 ) -> bool {
     let mut from = keys.first();
     // The loop terminates: `from` strictly increases, so each interval is found at most once.
-    while let Some(range) = roles.clone().find_map(|intervals| intervals.around(from)) {
+    while let Some(range) = roles.clone().find_map(|intervals| intervals.containing(from)) {
         match (keys, range.end.as_deref()) {
             (_, None) | (Keys::One(_), _) => return true,
             (Keys::Between(_, keys_end), Some(end)) if keys_end <= end => return true,

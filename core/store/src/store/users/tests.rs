@@ -60,14 +60,17 @@ impl Harness {
         Ok(reply)
     }
 
+    /// Whether the user is authorized for the operation. If so, the operation is also executed.
     fn may(&mut self, name: &str, operation: Operation<'_>) -> bool {
         self.send(&user(name), &encode_list(&[operation])).is_ok()
     }
 
+    /// Sends a request about users or tokens. Panics if `caller` has no right to send it.
     fn ask(&mut self, caller: &Caller, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
         AuthReply::from_reply(&self.send(caller, &request.to_bytes()).unwrap()).unwrap()
     }
 
+    /// Sends a request as `root`.
     fn manage(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
         self.ask(&user("root"), request)
     }
@@ -76,7 +79,7 @@ impl Harness {
         self.manage(AuthRequest::GrantPermission { role, key, end, allow }).unwrap();
     }
 
-    /// Issues the token `[number; 32]` to `ada`.
+    /// Issues the token `[number; 32]` to `ada`. The version of the password that `ada` starts with is 4.
     fn issue(&mut self, number: u8) -> Result<AuthReply, AuthError> {
         self.ask(&Caller::member(), AuthRequest::IssueToken { name: "ada", version: 4, hash: [number; 32] })
     }
@@ -125,7 +128,7 @@ fn password_change_invalidates_logins_and_tokens() {
     assert_eq!((check(&it, &ada), it.has_token(1)), (Err(Denial::Credentials), false));
     assert_eq!(it.issue(2), Err(AuthError::InvalidToken));
     assert!(!it.may("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })), "only members see hashes");
-    assert!(it.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(), "members read no keys");
+    assert!(it.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(), "members may not read keys");
 }
 
 #[test]
@@ -202,7 +205,7 @@ fn a_lease_belongs_to_its_user() {
     it.manage(AuthRequest::Disable).unwrap();
     assert!(it.may("ada", uses[2]) && it.may("ada", GRANT));
     it.manage(AuthRequest::Enable).unwrap();
-    assert_eq!(verdicts(&it, "bob"), [true; 3], "without an owner, only the rights on its keys count");
+    assert_eq!(verdicts(&it, "bob"), [true; 3], "for an unowned lease, only the rights on its keys count");
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
     assert_eq!(verdicts(&it, "bob"), [false; 3]);
 }
@@ -325,7 +328,7 @@ impl Random {
             ..ChangeQuery::new(keys)
         };
         let from = LeaseCursor { lease, key: self.pick(&KEYS) };
-        let alone = self.pick(&[
+        let standalone = self.pick(&[
             Operation::Changes(changes),
             Operation::Sizes(sizes),
             Operation::PlanUndo(PlanQuery { keys, scope: Scope::after(Revision(3), true) }),
@@ -338,7 +341,7 @@ impl Random {
             Operation::Leases { from: lease },
         ]);
         match self.pick(&[0, 1, 1, 1, 1, 1, 2, 2]) {
-            0 => encode_list(&[alone]),
+            0 => encode_list(&[standalone]),
             count => (0..count).flat_map(|_| self.operations(likely_keys, 3)).collect(),
         }
     }
@@ -385,6 +388,7 @@ fn check_noninterference(random: &mut Random) -> usize {
             _ => first <= key && key < end,
         })
     };
+    // Every permission except a write-only one allows reading, and every one except a read-only one allows writing.
     let may_read = |key: &[u8]| is_covered(Allow::Write, key);
     let may_write = |key: &[u8]| is_covered(Allow::Read, key);
     let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
@@ -432,7 +436,7 @@ fn hidden_keys_change_no_answer_and_unwritable_keys_never_change() {
     let rounds = 0..requests as u64 / 100;
     let allowed: usize = rounds.map(|seed| check_noninterference(&mut Random(ChaCha8Rng::seed_from_u64(seed)))).sum();
     std::println!("{allowed} of {requests} requests were allowed");
-    assert!((requests / 10..requests * 9 / 10).contains(&allowed), "both verdicts must be frequent");
+    assert!((requests / 10..requests * 9 / 10).contains(&allowed), "allowed and denied requests must both be common");
 }
 
 impl Harness {
@@ -573,6 +577,7 @@ fn an_operation_gets_the_same_verdict_after_the_roles_are_merged() {
     it.permit("ada", b"a", b"b", Allow::ReadWrite);
     it.permit("bob", b"b", b"c", Allow::Read);
     it.permit("bob", b"\0", b"a", Allow::Write);
+    // Each of these operations needs both roles. After many such lookups, the check merges the roles' permissions.
     let allowed = encode_list(&[Operation::count(Keys::Between(b"a", b"c"))]).repeat(40);
     let verdict = |request: &[u8]| it.store.authorize(user("ada").borrowed(), Action::Request(request));
     let random = &mut Random(ChaCha8Rng::seed_from_u64(1));

@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 /// Maximum tokens per user. At the limit, a new token evicts the user's oldest one. The limit is high, because etcd
 /// clients log in for every stream.
 const TOKENS_OF_USER_MAX: usize = 16_384;
-/// Once all users together have this many tokens, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. A login never
-/// evicts another user's token.
+/// Once all users together have this many tokens, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. The total can
+/// still grow beyond this number, because a login never evicts another user's token.
 const TOKENS_MAX: usize = 65_536;
+/// Each user may hold at least this many tokens, however many the other users hold.
 const TOKENS_OF_USER_MIN: usize = 64;
 /// At most this many expired tokens are removed before each batch is applied.
 const EXPIRED_MAX: usize = 1000;
@@ -27,6 +28,7 @@ pub(super) struct Token {
     pub user: String,
     /// The version of the password with which the user has logged in.
     pub version: u64,
+    /// The log time at which the token expires.
     pub end: Time,
 }
 

@@ -1,12 +1,12 @@
-//! Every limit in the source of the core, the store and the gateway is counted by `sim covers`, or docs/simulator.md
-//! says why the limit is not counted.
+//! Checks each limit in the source of the core, the store and the gateway: either `sim covers` counts the runs that
+//! reach the limit, or docs/simulator.md says why those runs are not counted.
 
 use super::{GATEWAY_PREFIX, LOWERED};
 use crate::scenario::{Cluster, fields::Record};
 use iosdb_core::Limit;
 use std::{collections::BTreeSet, fs, path::Path};
 
-/// A numeric constant is a limit if its name has several words, and one of them is among these.
+/// A numeric constant is a limit if its name has several words, and one of those words is in this list.
 const LIMIT_WORDS: &[&str] =
     &["MAX", "MIN", "LIMIT", "BYTES", "SIZE", "ENTRIES", "KEYS", "PER", "QUOTA", "BUDGET", "CREDIT", "CAPACITY"];
 
@@ -19,7 +19,7 @@ fn declared_limits(source: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Adds each limit below `folder` to `found`, as `module::NAME`.
+/// Adds each limit that is declared in `folder` or its subfolders to `found`, as `module::NAME`.
 fn collect_limits(folder: &Path, found: &mut BTreeSet<String>) {
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         if path.file_stem().is_some_and(|stem| stem == "tests") {
@@ -56,7 +56,7 @@ fn every_limit_constant_is_documented() {
     let stale: Vec<_> = listed.difference(&declared).collect();
     assert!(stale.is_empty(), "docs/simulator.md names constants that no longer exist: {stale:?}");
     for goal in section.lines().filter(|line| line.starts_with('|')).filter_map(|row| code_spans(row).last()) {
-        assert!(crate::coverage::all().any(|(name, _)| name == goal), "{goal} is not a goal");
+        assert!(crate::coverage::all().any(|(name, _)| name == goal), "{goal} is not a coverage goal");
     }
 }
 
@@ -72,7 +72,7 @@ fn the_generator_lowers_every_field_of_the_limits() {
     let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
     let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
     let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
-    // `docs/simulator.md` names the tests of these fields.
+    // `docs/simulator.md` names the tests that cover these fields instead.
     let not_lowered = ["progress_interval", "transaction_operations_max", "message_bytes_max", "request_memory_max"];
     let gateway_keys: Vec<String> = gateway_fields
         .filter(|field| !not_lowered.contains(field))

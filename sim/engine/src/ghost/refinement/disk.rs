@@ -1,9 +1,10 @@
-//! Promises, acceptances, restarts and repairs as actions of the model.
+//! Maps promises, acceptances, restarts and repairs to actions of the model.
 //!
 //! The identity and the log are separate files, so their records become durable in any order. But a member *announces*
 //! its views in order. To announce a view is to send a message, or report a trace event, that relies on a promise or an
 //! acceptance in that view. So a durable record is passed to the model only when the member announces the record's view
-//! or a later one. The model never sees a record that is not durable, so a step that relies on one breaks a guard.
+//! or a later one. The model never sees a record that is not durable, so a step that relies on such a record breaks
+//! a guard (a precondition of an action in the model).
 
 use super::{Action, Checked, Mapping, Member, Reader, view_value};
 use iosdb_core::{
@@ -21,7 +22,7 @@ impl Mapping {
                 member.durable_promise = member.durable_promise.max(identity.promised);
                 let epoch = identity.promised.epoch();
                 if identity.entered.as_ref().is_some_and(|entered| !self.model.cluster.agrees_with(epoch, entered)) {
-                    return Err(format!("enters epoch {epoch} with another configuration than the model"));
+                    return Err(format!("enters epoch {epoch} with a configuration that differs from the model's"));
                 }
             }
             Fact::Accepted { view, index, digest } => _ = member.unannounced.insert((view, index, digest)),
@@ -84,8 +85,9 @@ impl Mapping {
             reader: Reader::default(),
         };
         self.members.insert(node, member);
-        // A recovered promise below the model's promise breaks a guard here. A higher one is not passed on yet: it
-        // may be in the page cache and not on the disk. The model sees it when the member announces it.
+        // A recovered promise below the model's promise is a violation; passing it to the model breaks a guard. A
+        // higher promise is not passed to the model yet, because it may be only in the page cache and not on the disk.
+        // The model sees that promise when the member announces its view.
         if self.is_below_promise(m, identity.promised) {
             self.promise(m, identity.promised)?;
         }
@@ -121,6 +123,7 @@ impl Mapping {
         if is_committed { self.commit(node, index, digest, Learned::Journal) } else { Ok(()) }
     }
 
+    /// Tells the model which of the member's records have not survived the restart.
     fn lose_records(&mut self, node: NodeId, recovered: &Recovered) -> Checked {
         let member = self.member(node);
         member.unannounced.retain(|(view, index, _)| has_survived(recovered, *index, view_value(*view)));
@@ -136,7 +139,8 @@ impl Mapping {
         Ok(())
     }
 
-    /// The leader of `view` tells its commit index to the current incarnation of `node`, possibly to itself.
+    /// Called when the leader of `view` tells its commit index to the current incarnation of `node`, which may be the
+    /// leader itself. If the log of `node` is incomplete, this answer sets the index that its repair must reach.
     pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
         if !self.model.holds("incomplete", &[m]) {

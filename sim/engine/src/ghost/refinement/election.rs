@@ -1,4 +1,7 @@
-//! Phase 1 as actions of the model.
+//! Maps the events of phase 1 to actions of the model.
+//!
+//! Short names stand for values of the model: `m` is a member, `v` the candidate's view, `u` the view of an acceptance,
+//! `i` an index, and `b` a batch.
 
 use super::{Action, Checked, Mapping, Member, view_value};
 use iosdb_core::{Batch, Digest, Index, NodeId, View, message::Promise};
@@ -7,7 +10,7 @@ impl Mapping {
     pub(super) fn campaign(&mut self, node: NodeId, view: View) -> Checked {
         let Member { id: m, durable_promise, .. } = *self.member(node);
         if self.model.cluster.owner(view) != m {
-            return Err(format!("campaigns for {view}, which its disk does not own in the model"));
+            return Err(format!("campaigns for {view}, but in the model that view belongs to another member or disk"));
         }
         if view > durable_promise {
             return Ok(());
@@ -55,8 +58,8 @@ impl Mapping {
     pub(super) fn lead(&mut self, node: NodeId, view: View, recovered: Index) -> Checked {
         let Member { id: m, commit_index, .. } = *self.member(node);
         let v = view_value(view);
-        // The candidate sends no `Promise` to itself. So the mapping attempts every report for the candidate, and the
-        // model accepts those that its guards allow.
+        // The candidate sends no `Promise` to itself. So the mapping attempts every report action on the candidate's
+        // behalf, and the model performs the actions whose guards hold.
         for i in commit_index.next().0..=recovered.0 {
             for [_, _, u, ..] in self.model.rows("logged", &[m, i]) {
                 let b = self.model.highest("accepted", &[m, u, i]).expect("each record is an acceptance");

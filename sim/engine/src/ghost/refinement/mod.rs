@@ -1,11 +1,15 @@
 //! The oracle `refinement`: maps the events of a run to actions of the proved model, `sim/proof/protocol.model`.
 //!
-//! The rules are the model's guards. This module only decides which action each event stands for:
-//! - A promise or an acceptance happens when it is durable and the member announces it ([`disk`]).
+//! The model's guards (the preconditions of its actions) decide whether an event is allowed. This module only decides
+//! which action each event stands for:
+//! - A promise or an acceptance happens when it is durable and the member *announces* it, that is, sends a message
+//!   or reports a trace event that relies on it ([`disk`]).
 //! - Phase 1 is in [`election`], and reads are in [`reads`]. This file has phase 2, commits and epochs.
 //! - Some actions have no event, such as a candidate's answer to itself. They happen whenever their guards allow it.
 //!
-//! The model has no disk that loses data unnoticed, so the check of a run ends when that happens.
+//! The model assumes that no disk loses data unnoticed. If a simulated disk does, the rest of the run is not checked.
+//!
+//! Short names stand for values of the model: `m` is a member, `v` a view, `i` an index, and `b` a batch.
 
 mod disk;
 mod election;
@@ -46,7 +50,7 @@ impl StepCounts {
 /// The current disk of a node, and the process that runs on it.
 #[derive(Debug)]
 struct Member {
-    /// The disk's value in the model.
+    /// The value that identifies this member in the model. A replaced disk counts as a new member.
     id: Value,
     durable_promise: View,
     /// Acceptances on the disk that the model has not seen yet.
@@ -60,6 +64,7 @@ struct Member {
     reader: Reader,
 }
 
+/// Translates the events of one run into steps of the model.
 #[derive(Debug)]
 pub struct Mapping {
     model: Model,
@@ -70,11 +75,13 @@ pub struct Mapping {
     reported_commits: BTreeSet<(View, Index)>,
     /// All read rounds (see [`reads`]). The model identifies a round by its position in this list.
     rounds: Vec<Round>,
-    /// The ghost's number of the current event.
+    /// The number of the current event, as the ghost counts events.
     event: u64,
-    /// The event at which the latest read arrived.
+    /// The number of the event at which the latest read arrived.
     last_read_at: u64,
+    /// Whether checking has stopped, because the run has broken the model's assumptions.
     has_ended: bool,
+    /// See [`StepCounts::outside`].
     outside: BTreeMap<&'static str, u64>,
 }
 
@@ -124,8 +131,8 @@ impl Mapping {
         self.outside.insert("runs_ended_early", 1);
     }
 
-    /// A member runs on an old copy of its disk. The ghost does not forward that member's events, so the model sees a
-    /// silent member.
+    /// Records that a member runs on an old copy of its disk, and that its peers therefore reject it. The ghost does
+    /// not forward that member's events, so the model sees a silent member.
     pub fn on_rejected_copy(&mut self) {
         self.count_outside("rejected_copies");
     }
@@ -208,8 +215,8 @@ impl Mapping {
             return Ok(());
         }
         let v = view_value(view);
-        let stated = self.model.highest("commit_index", &[v]).unwrap_or(self.model.cluster.zero().0);
-        (stated..commit_index.0).try_for_each(|c| self.model.step(Action::RaiseCommitIndex, &[v, c, c + 1]))
+        let in_model = self.model.highest("commit_index", &[v]).unwrap_or(self.model.cluster.zero().0);
+        (in_model..commit_index.0).try_for_each(|c| self.model.step(Action::RaiseCommitIndex, &[v, c, c + 1]))
     }
 
     fn commit(&mut self, node: NodeId, index: Index, digest: Digest, how: Learned) -> Checked {
@@ -242,7 +249,7 @@ impl Mapping {
         }
     }
 
-    /// The member has a snapshot, from a peer or from an earlier incarnation.
+    /// Records that the member has loaded a snapshot, from a peer or from an earlier incarnation.
     fn install(&mut self, node: NodeId, index: Index) -> Checked {
         let Member { id: m, commit_index, .. } = *self.member(node);
         if index > commit_index {

@@ -1,4 +1,5 @@
-//! The proved model in one run: its state, the values of its sorts, and the meaning of its fixed symbols.
+//! The model of the protocol's proof, as it applies to one simulated run: the model's state, the values of its sorts
+//! (types), and the meaning of its fixed symbols (the functions and relations that no action changes).
 
 use super::{Checked, StepCounts};
 use crate::ghost::epochs::Epochs;
@@ -19,7 +20,8 @@ macro_rules! actions {
     };
 }
 
-// A parameter written as `_` appears in no event. The evaluator searches for a value of it that satisfies the guards.
+// No trace event supplies a parameter that is written as `_`. The evaluator searches for a value of that parameter that
+// satisfies the action's guards.
 actions! {
     Campaign = "campaign(v, k)",
     Promise = "promise(m, v)",
@@ -84,7 +86,7 @@ fn view_of(value: Value) -> View {
     View { round: value / NODE_LIMIT, node: node_of(value) }
 }
 
-/// Stands for no member. A view has this owner if its node has no vote in the view's epoch.
+/// Stands for no member. It is the owner of a view whose node has no vote in the view's epoch.
 const NOBODY: Value = Value::MAX;
 
 /// A minimal quorum. Supersets are left out, because they would not change the result of any guard.
@@ -182,6 +184,7 @@ impl Cluster {
         self.indexes = vec![base.0];
     }
 
+    /// The index after which the log begins: 0, or the last index of the backup that the cluster was restored from.
     pub fn zero(&self) -> Index {
         Index(self.indexes[0])
     }
@@ -223,7 +226,8 @@ impl Cluster {
         self.quorum_values = (0..self.quorums.len() as Value).collect();
     }
 
-    /// The proof assumes that an epoch has the same configuration at all members.
+    /// Whether a member has entered `epoch` with the configuration that the model has for that epoch. The proof assumes
+    /// that an epoch has the same configuration at all members.
     pub fn agrees_with(&self, epoch: Epoch, entered: &EnteredEpoch) -> bool {
         self.epochs.range_of(epoch).is_ok_and(|range| range.draft == entered.draft && range.disks == entered.disks)
     }
@@ -256,8 +260,8 @@ impl Cluster {
     }
 }
 
-/// The model's state in one run. An action changes the state only if the action's guards hold. So the proved model can
-/// always reach this state, even if events are mapped to the wrong actions.
+/// The model's state in one run. An action changes the state only if the action's guards hold. So the state is always
+/// a reachable state of the proved model, even if events are mapped to the wrong actions.
 #[derive(Debug)]
 pub struct Model {
     pub cluster: Cluster,
@@ -270,7 +274,7 @@ impl Model {
         Self { cluster: Cluster::new(genesis), state: State::initial(&PROGRAM), counts: [0; _] }
     }
 
-    /// Performs an action that an event shows. A failed guard is a violation.
+    /// Performs an action that corresponds to a trace event. A failed guard is a violation.
     pub fn step(&mut self, action: Action, arguments: &[Value]) -> Checked {
         self.perform(action, arguments).map_err(|guard| {
             let (name, parameters) = PROGRAM.signature(action as usize);
@@ -280,8 +284,8 @@ impl Model {
         })
     }
 
-    /// Performs an action that no event shows, if its guards hold. A failed guard is no violation here, but a later
-    /// step that relies on the action then fails.
+    /// Performs an action that has no trace event, if the action's guards hold. A failed guard is not a violation here,
+    /// but a later step that relies on the action then fails.
     pub fn attempt(&mut self, action: Action, arguments: &[Value]) -> bool {
         self.perform(action, arguments).is_ok()
     }

@@ -1,8 +1,11 @@
-//! Linearizable reads as actions of the model.
+//! Maps linearizable reads to actions of the proved model.
 //!
-//! A read of the model is a *round*: a heartbeat round of a leader, or the question of a quorum read. A client's read
-//! may rely on a round that began after the read arrived, because such a round sees every write that completed before
-//! the read arrived.
+//! What the model calls a read is called a *round* here: either a leader's round of heartbeats, or the query in which a
+//! quorum read asks the members where their logs end (their *high-water marks*). A client's read may rely on a round
+//! that began after the read arrived, because such a round sees every write that completed before the read arrived.
+//!
+//! Single-letter variables are arguments of the model's actions: `r` is a round, `m` and `n` are members, `v` is a
+//! view, and `h` and `c` are log indexes.
 
 use super::{Action, Checked, Mapping, Member, Model, view_value};
 use crate::ghost::member::PendingRead;
@@ -27,7 +30,7 @@ pub struct Reader {
     /// When each leader last sent a read index to this member.
     read_index_at: BTreeMap<NodeId, u64>,
     quorum_read: Option<QuorumRead>,
-    /// The end of the recovered range in the last view that this member led.
+    /// The last index that this member recovered in phase 1 of the last view that it led.
     recovered: Index,
     /// The unconfirmed rounds of that view.
     unconfirmed: Vec<Value>,
@@ -38,7 +41,7 @@ pub struct Reader {
 struct QuorumRead {
     round: Value,
     epoch: Epoch,
-    /// `None` in a cluster of one member, which sends no question.
+    /// `None` in a cluster of one member, which sends no query.
     nonce: Option<Nonce>,
 }
 
@@ -70,15 +73,15 @@ impl Mapping {
         self.await_acknowledgements(view, r)
     }
 
-    /// The model has no leases, so this round is never confirmed. The model's guards still check the round's read
-    /// index.
+    /// Begins a round for a read under a lease. The model has no leases, so this round is never confirmed. The model's
+    /// guards still check the round's read index.
     pub(super) fn on_lease_read(&mut self, node: NodeId, index: Index) -> Checked {
         self.member(node).reader.lease_used_at = self.event;
         self.note_read_index(node, index).map(drop)
     }
 
-    /// Every heartbeat may confirm reads of followers, so it begins a round if a read has arrived since the last round.
-    /// No event shows the read index of that round, so the round gets the lowest index that the guards allow.
+    /// Begins a round if a read has arrived since the last round, because any heartbeat may confirm reads of followers.
+    /// No event shows the read index of the new round, so the round gets the lowest index that the guards allow.
     pub(super) fn on_heartbeat(&mut self, node: NodeId, view: View) -> Checked {
         let Member { commit_index, reader: Reader { recovered, last_round_at, .. }, .. } = *self.member(node);
         if self.last_read_at <= last_round_at {
@@ -119,7 +122,7 @@ impl Mapping {
         reader.lease_used_at = reader.lease_used_at.max(lease_used_at);
     }
 
-    /// Begins a round for a quorum read, unless the member only repeats its question with the same nonce.
+    /// Begins a round for a quorum read, unless the member only repeats its query with the same nonce.
     pub(super) fn begin_quorum_read(&mut self, node: NodeId, nonce: Option<Nonce>) -> Checked {
         let Member { id: m, promised, commit_index, reader: Reader { quorum_read, .. }, .. } = *self.member(node);
         if quorum_read.is_none_or(|read| read.nonce != nonce) {
@@ -166,10 +169,11 @@ impl Mapping {
             let c = confirmed.iter().map(|[_, _, h, ..]| *h).fold(reader.applied.0, Value::min);
             [round as Value, *m, c, c + 1]
         };
-        let is_known =
+        // A member can use its own rounds, and the rounds that a leader began before sending it a read index.
+        let is_usable =
             |round: &Round| round.node == node || reader.read_index_at.get(&round.node) >= Some(&round.began_at);
         let first = self.rounds.partition_point(|round| round.began_at < arrived_at);
-        let mut usable = (first..self.rounds.len()).filter(|round| is_known(&self.rounds[*round]));
+        let mut usable = (first..self.rounds.len()).filter(|round| is_usable(&self.rounds[*round]));
         if usable.clone().any(|round| self.model.attempt(Action::AnswerRead, &arguments(&self.model, round))) {
             return Ok(());
         }

@@ -1,4 +1,6 @@
 //! Tests of the rules about chosen batches and their consequences: commits, execution, replies, log time.
+//!
+//! The tests identify each batch by a `number`: equal numbers mean the same batch.
 
 use super::*;
 
@@ -264,7 +266,7 @@ fn detects_unconfirmed_read_index() {
 }
 
 #[test]
-fn detects_read_index_below_the_recovered_range() {
+fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
     let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
     test.chooses(1, 1);
     test.note(N0, Note::WindowOpened { view, commit_index: Index(1) });
@@ -281,13 +283,14 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
         PeerMessage::HighWater { nonce, high, commit_index, view }
     };
-    // Each case gives the report sent before the read arrives, the report sent afterwards, whether n2 has executed as
-    // much as n0, and the expected violation. A report is a pair of its sender and the sender's last index.
+    // A report is a `HighWater` message, written here as a pair of its sender and the sender's last index. Each case
+    // gives the report that is sent before the read arrives, the report that is sent afterwards, whether n2 has
+    // executed as much as n0, and the expected violation.
     for (before, after, has_caught_up, violation) in [
         (None, Some((N1, 1)), true, None),
         (Some((N1, 1)), None, true, Some("only {n2} reported")),
         (None, Some((N1, 0)), true, Some("it has accepted 1 durably")),
-        (None, Some((N1, 1)), false, Some("from the state after 0; 1 was executed when it arrived")),
+        (None, Some((N1, 1)), false, Some("from the state after 0; 1 was executed before the read")),
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -447,6 +450,7 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
 #[test]
 fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
     for (stamp, valid) in [(100, true), (1_100, true), (99, false), (1_101, false)] {
+        // The number of a batch is also its stamp, in milliseconds of log time.
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
         test.now = test.now + Span::secs(2);
@@ -475,7 +479,8 @@ fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
 
 #[test]
 fn detects_early_session_expiry() {
-    // A session lives for one second of log time after its registration or its last request.
+    // A session lives for one second of log time after its registration (here at 100 ms) or after its last request
+    // (here at 600 ms, if there is one).
     for (has_request, log_time, valid) in
         [(false, 1_100, true), (false, 1_099, false), (true, 1_599, false), (true, 1_600, true)]
     {

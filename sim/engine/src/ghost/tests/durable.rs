@@ -88,7 +88,7 @@ fn detects_link_to_an_earlier_incarnation() {
 }
 
 #[test]
-fn detects_new_acceptance_below_a_sent_promise() {
+fn detects_new_acceptance_in_a_view_lower_than_a_sent_promise() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let (old, new) = (view(1, N0), view(2, N2));
@@ -122,7 +122,7 @@ fn detects_acceptance_used_before_it_is_durable() {
             } else {
                 test.acknowledges(N1, view, 1, 1);
             }
-            if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "not durable there") }
+            if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "not durable on its") }
         }
     }
 }
@@ -178,8 +178,8 @@ fn a_promise_need_not_report_acceptances_in_the_promised_view() {
     }
 }
 
-/// A promise is sent only after it is synced. It need not report records that become durable while it waits for the
-/// sync.
+/// A member makes a promise, syncs it, and only then sends it. The promise need not report records that become durable
+/// during that sync.
 #[test]
 fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
     for (recorded_before, valid) in [(true, false), (false, true)] {
@@ -199,8 +199,9 @@ fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
     }
 }
 
-/// Swarm seed 1081369: with a slow disk, a promise was sent only after the node had promised a higher view as well. The
-/// check wrongly required the first promise to report records that had become durable between the two promises.
+/// A regression test for swarm seed 1081369. A member with a slow disk sent a promise only after it had also promised
+/// a higher view. The oracle wrongly required the first promise to report records that had become durable between the
+/// two promises.
 #[test]
 fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
     for (recorded_between, valid) in [(true, true), (false, false)] {
@@ -320,8 +321,10 @@ fn with_incomplete_log() -> Fixture {
     test
 }
 
+/// For a quorum read, a member reports in `HighWater` how far its log extends. A member with an incomplete log cannot
+/// know that.
 #[test]
-fn member_with_incomplete_log_must_say_so_in_promises_and_send_no_high_water() {
+fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_answer_quorum_reads() {
     let high_water = || PeerMessage::HighWater {
         nonce: (Incarnation(1), 1),
         high: Index(9),
@@ -343,7 +346,7 @@ fn member_with_incomplete_log_must_say_so_in_promises_and_send_no_high_water() {
 }
 
 #[test]
-fn incomplete_log_is_repaired_once_its_acceptances_are_chosen() {
+fn incomplete_log_counts_as_repaired_only_if_every_batch_that_the_member_accepted_is_chosen() {
     for is_chosen in [true, false] {
         let mut test = with_incomplete_log();
         if is_chosen {

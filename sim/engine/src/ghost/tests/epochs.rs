@@ -33,7 +33,7 @@ fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, Configuratio
 
 #[test]
 fn member_leaves_only_after_removal_takes_effect() {
-    for (node, text) in [(N0, "n0 leaves, and has a vote"), (N2, "n2 leaves before epoch 1 has chosen its first entry")]
+    for (node, text) in [(N0, "n0 leaves but has a vote"), (N2, "n2 leaves before epoch 1 has chosen its first entry")]
     {
         let (mut test, _) = after_edited_change(|change| {
             change.draft.members.pop();
@@ -45,6 +45,7 @@ fn member_leaves_only_after_removal_takes_effect() {
     }
 }
 
+/// Makes it durable that `node` has entered epoch 1 with the configuration `draft`.
 fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationDraft) {
     let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
@@ -63,12 +64,12 @@ fn entering_an_epoch_requires_all_earlier_entries() {
     let (mut test, draft) = after_change();
     test.durable(N2, Fact::CommitIndex { index: Index(2) });
     enters(&mut test, N2, draft);
-    test.assert_violation(Oracle::Epoch, "n2 enters epoch 1 at 3, and lacks 1");
+    test.assert_violation(Oracle::Epoch, "n2 enters epoch 1 at 3, but lacks entry 1");
 
     let (mut test, draft) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
     enters(&mut test, N0, ConfigurationDraft { window: 7, ..draft });
-    test.assert_violation(Oracle::Epoch, "with another configuration");
+    test.assert_violation(Oracle::Epoch, "with the wrong configuration");
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn detects_acceptance_outside_its_epoch() {
         (view(1, N0), 3, "3 is proposed in epoch 0, which decides only 1 to 2"),
         (view_in(1), 2, "2 is proposed in epoch 1, which decides only 3 to its end"),
         (view_in(2), 3, "epoch 2 is used, but no change to it is chosen"),
-        (view_in(1), 3, "n0 accepts 3 in 1:1.n0, and has durably entered only epoch 0"),
+        (view_in(1), 3, "n0 accepts 3 in 1:1.n0, but has durably entered only epoch 0"),
     ] {
         let (mut test, _) = after_change();
         test.stores(N0, view, index, 9);
@@ -107,7 +108,7 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
         test.sends(N2, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         test.assert_violation(
             Oracle::Epoch,
-            &format!("n2 sends HeartbeatAck of {view}, and its disk has no vote there"),
+            &format!("n2 sends HeartbeatAck of {view}, but its disk has no vote in that epoch"),
         );
 
         let mut test = with_replaced_disk();
@@ -147,7 +148,7 @@ fn replacement_disk_must_not_reuse_request_numbers() {
     asks(&mut test, 8);
     test.assert_ok();
     asks(&mut test, 7);
-    test.assert_violation(Oracle::Epoch, "n2 sends request 7; a disk that it replaces has used up to 7");
+    test.assert_violation(Oracle::Epoch, "n2 sends request 7, but its earlier disk used numbers up to 7");
 }
 
 #[test]
@@ -161,7 +162,7 @@ fn a_lease_ends_with_its_epoch() {
     test.assert_ok();
     test.applies(N0, 2, 2, Span::millis(2), 2);
     test.note(N0, Note::LeaseRead { index: Index(2) });
-    test.assert_violation(Oracle::Read, "n0 relies on a lease of 1.n0, and has executed all of that epoch");
+    test.assert_violation(Oracle::Read, "n0 relies on a lease of 1.n0, but has executed that view's whole epoch");
 }
 
 #[test]

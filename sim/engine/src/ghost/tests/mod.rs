@@ -39,7 +39,8 @@ fn digest(number: u64) -> Digest {
     batch(number).digest()
 }
 
-/// The ghost of a cluster with three members and a window of two.
+/// A ghost, which is the simulator's record of what is true in a cluster. The cluster has three members and a window of
+/// two. Most methods report one event to the ghost, and are named after what the member does.
 struct Fixture {
     ghost: Ghost,
     now: Time,
@@ -114,7 +115,7 @@ impl Fixture {
         self.note(node, Note::Opened { incarnation, promised, unknown: 0, loss: false });
     }
 
-    /// Makes an acceptance of the batch `number` durable on `node`.
+    /// Reports that `node` has durably accepted the batch `number`.
     fn stores(&mut self, node: NodeId, view: View, index: u64, number: u64) {
         self.durable(node, Fact::Accepted { view, index: Index(index), digest: digest(number) });
     }
@@ -139,7 +140,7 @@ impl Fixture {
         self.sends(node, PeerMessage::Promise(Box::new(promise(view, entries))));
     }
 
-    /// Makes a batch chosen: n0 proposes it in view 1.n0, and n0 and n1 store it.
+    /// Reports the events by which a batch is chosen: n0 proposes it in view 1.n0, and n0 and n1 store the batch.
     fn chooses(&mut self, index: u64, number: u64) {
         let view = view(1, N0);
         self.proposes(view, index, number);
@@ -176,10 +177,10 @@ impl Fixture {
 
     /// Checks that the first violation comes from `oracle` and contains `text`.
     fn assert_violation(&self, oracle: Oracle, text: &str) {
-        let violation = self.ghost.violation().expect("an oracle reports a violation");
+        let violation = self.ghost.violation().expect("an oracle should report a violation");
         assert_eq!(violation.oracle, oracle, "{violation}");
         assert!(violation.text.contains(text), "{violation}");
-        assert!(self.ghost.checks().get(oracle) > 0 || oracle == Oracle::Window, "{oracle} counts its checks");
+        assert!(self.ghost.checks().get(oracle) > 0 || oracle == Oracle::Window, "{oracle} counted no check");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tests of the oracle `refinement`, with all other oracles off.
+//! Tests of the oracle `refinement`, with all other oracles off. That oracle maps the events of members to actions of
+//! the protocol's formal model. A *guard* is a precondition of such an action.
 
 use super::*;
 
@@ -6,7 +7,7 @@ const FIRST: View = View { round: 1, node: N0 };
 const SECOND: View = View { round: 2, node: N2 };
 
 impl Fixture {
-    /// n0 leads `FIRST`, and has proposed and accepted batch 1 at index 1.
+    /// A cluster in which n0 leads the view `FIRST`, and has proposed and accepted batch 1 at index 1.
     fn with_model() -> Fixture {
         let mut test = Fixture::new(QuorumSpec::Majority);
         let configuration = Configuration::new(test.ghost.epochs().last_range().draft.clone()).unwrap();
@@ -47,6 +48,7 @@ impl Fixture {
         self.note(view.node, Note::Leading { view, recovered });
     }
 
+    /// `node` accepts batch 1 at index 1 in the view `FIRST`. It stores the batch first only if `is_durable` is set.
     fn votes(&mut self, node: NodeId, is_durable: bool) {
         if is_durable {
             self.stores(node, FIRST, 1, 1);
@@ -54,6 +56,7 @@ impl Fixture {
         self.note(node, Note::Accepted { view: FIRST, index: Index(1), digest: digest(1) });
     }
 
+    /// Asserts that `guard` is violated. With `None`, asserts that there is no violation.
     fn assert_broken_guard(&self, guard: Option<&str>) {
         guard.map_or_else(|| self.assert_ok(), |guard| self.assert_violation(Oracle::Refinement, guard));
     }
@@ -71,7 +74,7 @@ fn only_durable_acceptances_count() {
 }
 
 #[test]
-fn a_new_leader_must_learn_and_repeat_an_accepted_batch() {
+fn a_new_leader_must_learn_and_repropose_an_accepted_batch() {
     let reported = || vec![entry(1, Some((FIRST, 1)))];
     for (entries, digest, guard) in [
         (reported(), digest(1), None),
@@ -88,7 +91,7 @@ fn a_new_leader_must_learn_and_repeat_an_accepted_batch() {
 }
 
 #[test]
-fn a_restart_must_keep_its_promise_and_notice_lost_records() {
+fn a_restarted_member_must_keep_its_promise_and_notice_lost_records() {
     for (promised, loss, guard) in [
         (FIRST, true, None),
         (FIRST, false, Some("lose_record.is_noticed")),
@@ -101,7 +104,7 @@ fn a_restart_must_keep_its_promise_and_notice_lost_records() {
 }
 
 #[test]
-fn a_read_needs_a_round_that_began_after_it() {
+fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
     for (has_new_round, guard) in [(true, None), (false, Some("answer_read.waited"))] {
         let mut test = Fixture::with_model();
         test.note(N0, Note::ReadQueued { index: Index::ZERO });

@@ -77,7 +77,7 @@ impl Keyword for Component {
     const WORDS: &'static [(&'static str, Self)] = &[("disk", Component::Disk), ("links", Component::Links)];
 }
 
-/// Whether the word `blocked` is present.
+/// Whether a `full` fault has the word `blocked`. With that word, the disk accepts no writes at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Blocked(pub bool);
 
@@ -96,11 +96,11 @@ impl Argument for Blocked {
 pub enum RotPart {
     /// Part of the newest snapshot.
     Snapshot,
-    /// The body of a record.
+    /// The body of a journal record.
     Body,
-    /// The id slot of a record.
+    /// The id slot of a journal record: the second copy of the record's header.
     Slot,
-    /// One of the six identity slots.
+    /// One of the six slots of the identity file, each of which holds a copy of the disk's identity.
     Identity,
     /// A whole log file that contains records. It is filled with noise or zeros, or becomes unreadable.
     Segment,
@@ -143,7 +143,7 @@ impl Keyword for Damage {
     ];
 }
 
-/// The rate error of a clock in parts per million.
+/// The drift of a clock (the error of its rate), in parts per million.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ppm(pub i32);
 
@@ -185,7 +185,7 @@ impl Argument for Shift {
     }
 }
 
-/// The round of a view.
+/// The round number of a view, like a term number in Raft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Round(pub u64);
 
@@ -261,7 +261,7 @@ impl Argument for Rate {
     }
 }
 
-/// `n0 n2 ...`: at least one machine.
+/// `n0 n2 ...`: a list of at least one node.
 impl Argument for NodeSet {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let mut nodes = NodeSet::only(NodeId::read(rest)?);

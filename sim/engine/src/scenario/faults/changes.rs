@@ -20,7 +20,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The keys, spelled like those of the directive `cluster`.
+    /// The keys, spelled as in the `cluster` line of a scenario.
     const KEYS: [&'static str; 8] =
         ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
 
@@ -78,7 +78,8 @@ impl Argument for Settings {
     }
 }
 
-/// `until=EPOCH every=TIME`: the epoch that an operator wants to reach, and the time between two requests.
+/// `until=EPOCH every=TIME`: an operator repeats the request for a change at intervals of TIME, until the cluster has
+/// reached EPOCH.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retry {
     pub until: Epoch,
@@ -113,7 +114,7 @@ impl Argument for Retry {
 }
 
 impl Scenario {
-    /// The configuration that the cluster is bootstrapped with, and one configuration for each change in the plan.
+    /// The initial configuration of the cluster, and one configuration for each change in the fault plan.
     pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
         let changes = self.plan.iter().filter_map(|line| match &line.action {
             Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {

@@ -70,7 +70,8 @@ macro_rules! faults {
 
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
-    /// Stops a node between two outputs. The fault has no effect on a node that is down.
+    /// Crashes a node, possibly after the driver has performed only some of its outputs. The fault has no effect on a
+    /// node that is down.
     "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
     /// Crashes the whole cluster at once.
     "crash all" CrashAll { power: Power, restart_after: Option<Span> }
@@ -98,7 +99,7 @@ faults! {
     "clog" Clog { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
-    /// Draws new message priorities. Requires `order priorities`.
+    /// Draws new priorities, which decide how long messages are delayed. Requires the directive `order priorities`.
     "rerank" Rerank {}
 
     /// Every disk operation, or every message from and to the node, takes this much longer.
@@ -112,15 +113,16 @@ faults! {
     /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, fault_duration: FaultDuration }
-    /// Damages durable bytes of a node, within the fault budget. If the disk has no bytes of that kind, the
-    /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
-    /// index, a keyed random choice selects the record.
+    /// Damages durable bytes of a node, within the *fault budget*: only where the protocol promises to survive the
+    /// damage. If the disk has no bytes of the kind that `part` names, the fault has no effect and does not count as
+    /// fired. A node notices the damage only at its next start. Without `index`, the record is chosen at random.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
-    /// All unreadable bytes of a node become readable again. The next start may then find records in place of others
+    /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
     /// that earlier starts relied on, so the fault budget treats this like damage.
     "mend" Mend { node: Target }
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
-    /// be a stable member. Without `disk beyond=on` this fault has no effect before the cluster is bootstrapped.
+    /// be a *stable member*: one that must make progress in the liveness phase. Before the cluster is bootstrapped,
+    /// this fault has an effect only if the scenario sets `disk beyond=on`.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
     /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
@@ -168,7 +170,7 @@ faults! {
     "replace" Replace { node: NodeId, fault_duration: FaultDuration }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
-    /// is requested. A change is requested only if the stable members would still contain a quorum of each phase.
+    /// is requested. A change is requested only if the stable members would still form a quorum for each phase.
     "members" Members { nodes: NodeSet, fault_duration: FaultDuration }
     /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
     /// the faults end.

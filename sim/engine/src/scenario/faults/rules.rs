@@ -25,14 +25,16 @@ impl Rerank {
 impl Rot {
     fn check(&self) -> Result<(), String> {
         let Self { part, index, damage, .. } = self;
-        check::require(*part != RotPart::Identity || index.is_none(), || "the identity has no index".into())?;
+        check::require(*part != RotPart::Identity || index.is_none(), || "an identity file has no index".into())?;
         check::require(*part != RotPart::Snapshot || index.is_none(), || {
             "a snapshot takes no index, because there is at most one".into()
         })?;
         let is_segment = *part == RotPart::Segment;
-        check::require(!is_segment || index.is_none(), || "a segment takes no index, because it holds many".into())?;
+        check::require(!is_segment || index.is_none(), || {
+            "a segment takes no index, because it holds the records of many indexes".into()
+        })?;
         check::require(!is_segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
-            "the damage to a segment must be whole, zero or unreadable".into()
+            "the kind of damage to a segment must be \"whole\", \"zero\" or \"unreadable\"".into()
         })
     }
 }
@@ -41,14 +43,14 @@ impl WipeDisk {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let node = self.node;
         check::require(!scenario.stable_members().contains(&node), || {
-            format!("{node} cannot recover from a wipe, so it must not belong to the core (liveness core=...)")
+            format!("{node} cannot recover from a wipe, so it must not be a stable member (liveness core=...)")
         })
     }
 }
 
 impl Jump {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        // A lease assumes that the rate error of clocks is bounded, and that clocks do not jump.
+        // A leader lease assumes that clock drift is bounded, and that clocks do not jump.
         check::require(scenario.cluster.lease.is_none(), || {
             "leases assume that clocks do not jump, so a jump needs lease=off".into()
         })
@@ -59,7 +61,7 @@ impl Replace {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let node = self.node;
         check::require(!scenario.stable_members().contains(&node), || {
-            format!("{node} may never become a voter again, so it must not belong to the core (liveness core=...)")
+            format!("{node} may never become a voter again, so it must not be a stable member (liveness core=...)")
         })
     }
 }

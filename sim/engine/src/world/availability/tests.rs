@@ -34,7 +34,8 @@ fn activity(world: &mut World, id: NodeId) -> &mut MemberActivity {
     &mut world.availability.members[usize::from(id.0)]
 }
 
-/// The rules that apply only while a healthy set is undisturbed.
+/// The rules that apply only while there is an undisturbed *healthy set*: members that work, reach each other and
+/// contain a quorum of each phase.
 const HEALTHY_SET_RULES: [Case; 4] = [
     ("nobody has led", |world, now, _, _| {
         world.availability.last_leader.1 = Time::ZERO;
@@ -53,7 +54,7 @@ const HEALTHY_SET_RULES: [Case; 4] = [
     }),
     ("has not answered a request", |world, now, leader, _| {
         world.availability.on_request(leader, OPERATOR, &REQUEST, Time::ZERO);
-        world.check_answers(now);
+        world.check_unanswered_requests(now);
     }),
 ];
 
@@ -79,7 +80,7 @@ fn follower_must_respond_even_without_a_healthy_set() {
     let now = world.now();
     (0..3).for_each(|id| world.availability.disturb(NodeId(id), now));
     world.availability.on_request(other, OPERATOR, &REQUEST, Time::ZERO);
-    world.check_answers(now);
+    world.check_unanswered_requests(now);
     let found = world.outcome.violation.take().expect("an unanswered request is a violation");
     assert!(found.text.contains("does not lead, but has not answered"), "{found}");
 }
@@ -90,7 +91,7 @@ fn unresponsive_leader_must_be_replaced() {
     let now = world.now();
     world.availability.disturb(leader, now);
     world.availability.on_request(leader, OPERATOR, &REQUEST, Time::ZERO);
-    world.check_answers(now);
+    world.check_unanswered_requests(now);
     let found = world.outcome.violation.take().expect("an unanswered request is a violation");
     assert!(found.text.contains("cannot serve, but others can"), "{found}");
 }

@@ -3,7 +3,8 @@
 //!
 //! - The number of clients that believe they hold a claim never exceeds the number of permits.
 //! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
-//! - Tokens grow from holder to holder, and no write of an earlier holder takes effect after a write of a later holder.
+//! - Fencing tokens grow from holder to holder, and no write of an earlier holder takes effect after a write of a later
+//!   holder.
 //! - A leader's proclaimed value never reverts to an earlier one.
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
@@ -23,13 +24,14 @@ use std::collections::BTreeMap;
 pub struct ClaimLog {
     /// For each holder: its latest report that it holds the claim. Removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
+    /// The fencing token of the latest holder.
     last_token: Revision,
-    /// The fencing token that was last written to the guarded key.
+    /// The fencing token that was last written to [`GUARDED_KEY`], the key that the claim protects.
     last_written_token: u64,
     /// The keys of the queue with their values, oldest first. Every entry has the type `Leader`, but only the first one
     /// is the leader.
     queue: Vec<Leader>,
-    /// Every state that the head of the queue has had.
+    /// The history of the queue's first entry, oldest state first. `None` stands for an empty queue.
     leaders: Vec<Option<Leader>>,
     observers: BTreeMap<u8, ObserverProgress>,
 }
@@ -113,7 +115,7 @@ impl World {
         let (other_holders, last_token) = (others.clone().count(), log.last_token);
         if other_holders >= usize::from(kind.permits()) {
             let others: String =
-                others.map(|(other, holding)| format!(", and c{other} does so until {}", holding.until)).collect();
+                others.map(|(other, holding)| format!(", but so does c{other} until {}", holding.until)).collect();
             self.report_violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
         } else if is_new && kind.permits() == 1 && token <= last_token {
             self.report_violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
@@ -163,7 +165,7 @@ impl World {
         self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
     }
 
-    /// Checks a change of the store when the first member executes it.
+    /// Checks a change of the store. Called once for each change, when a member executes it for the first time.
     pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
         let (now, key, written_number) =
             (self.now(), event.pair.key, parse_number(event.pair.value).filter(|_| !event.deleted));

@@ -1,14 +1,15 @@
 //! An application that takes a lock the way an etcd client does: a [`Claim`] keeps a lease alive, and a [`Contender`]
-//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] whose target is the
-//! lock, so the same checks apply.
+//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] that takes the lock
+//! itself, so the same checks apply to both.
 
 use super::{CLAIM_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
 use iosdb_core::{Time, client::OperationId};
 use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
 
-/// The contender's requests are numbered from here. The requests of `lease` have lower numbers.
-const FIRST_REQUEST: u64 = ID_RANGE_SIZE / 2;
+/// The contender's requests are numbered from here. The requests of the claim that keeps the lease alive have lower
+/// numbers.
+const FIRST_CONTENDER_REQUEST: u64 = ID_RANGE_SIZE / 2;
 
 #[derive(Debug)]
 pub struct LeasedContender {
@@ -17,13 +18,14 @@ pub struct LeasedContender {
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
-    /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has won or its lease has ended.
+    /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has the lock or its lease has
+    /// ended.
     acquire_deadline: Time,
     last_report: Option<Holding>,
 }
 
 impl LeasedContender {
-    /// `lease` must be a claim without a target, which only keeps a lease alive.
+    /// `lease` must be a claim without a target, that is, a claim that takes no lock and only keeps a lease alive.
     pub fn new(lease: Claim, acquire_deadline: Time) -> Self {
         Self { lease, holding: None, contender: None, acquire_deadline, last_report: None }
     }
@@ -55,7 +57,7 @@ impl LeasedContender {
         // Drops the contender's `Finished`: the application finishes only when `lease` does.
         for mut output in outputs.into_iter().filter(|output| *output != RecipeOutput::Finished) {
             if let RecipeOutput::Submit { request, .. } = &mut output {
-                request.0 += FIRST_REQUEST;
+                request.0 += FIRST_CONTENDER_REQUEST;
             }
             out.push(output);
         }
@@ -65,8 +67,9 @@ impl LeasedContender {
 impl Recipe for LeasedContender {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let (for_lease, for_contender) = match input {
-            RecipeInput::Outcome { request: OperationId(number @ FIRST_REQUEST..), outcome } => {
-                (RecipeInput::Wake, RecipeInput::Outcome { request: OperationId(number - FIRST_REQUEST), outcome })
+            RecipeInput::Outcome { request: OperationId(number @ FIRST_CONTENDER_REQUEST..), outcome } => {
+                let request = OperationId(number - FIRST_CONTENDER_REQUEST);
+                (RecipeInput::Wake, RecipeInput::Outcome { request, outcome })
             }
             RecipeInput::Outcome { .. } | RecipeInput::Release => (input, RecipeInput::Wake),
             input => (RecipeInput::Wake, input),

@@ -1,9 +1,11 @@
 //! Clients that compete for a lock, leadership or the permits of a semaphore, and clients that observe the leader.
 //!
-//! They run the real recipes on the real client. The holder of a lock writes with its fencing token, and a leader also
-//! proclaims increasing numbers. [`checks`] has the rules. Once the cluster has healed, holders release at once. A
-//! waiter must then get its turn unless its requests keep failing, so a waiter that is never woken up counts as a
-//! liveness violation.
+//! They run the real recipes ([`iosdb_store::recipes`]) on the real client. A *claim* is one attempt to acquire, hold
+//! and release the lock, leadership or a permit. Clients that make claims are called *lockers*. The holder of a lock
+//! writes with its fencing token, and the leader of an election also proclaims (publishes) increasing numbers.
+//! [`checks`] has the rules that they must obey. Once the cluster has healed, holders release at once. A waiter must
+//! then get its turn unless its requests keep failing, so a waiter that is never woken up counts as a liveness
+//! violation.
 
 mod checks;
 mod contender;
@@ -50,11 +52,11 @@ const ID_RANGE_SIZE: u64 = 1 << 20;
 const OBSERVER_ID: u64 = 1 << 40;
 /// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
 /// of these writes.
-const WRITE_ID: u64 = ID_RANGE_SIZE - 1;
+const WRITE_ID_OFFSET: u64 = ID_RANGE_SIZE - 1;
 /// The longest time to live of a claim's lease.
 pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
-/// of 1 %; the remaining 0.1 % is left for the error of the members' clocks.
+/// of 1 %. This value uses 0.9 %, and leaves 0.1 % for the error of the members' clocks.
 const CLIENT_SKEW_PPM: i64 = 9000;
 /// In a healed cluster, a waiter gives up after this many failed requests. Otherwise it might retry forever, because
 /// its lease may be shorter than a round trip.
@@ -162,7 +164,8 @@ impl World {
         }
     }
 
-    /// Makes the lockers compete again, in the calm stretch.
+    /// Makes the lockers compete again in the calm stretch, the optional last part of a run after the cluster has
+    /// healed.
     pub(super) fn resume_claims(&mut self) {
         let lockers = self.scenario.workload.lockers.min(self.scenario.cluster.clients);
         (0..lockers).for_each(|client_id| self.schedule_claim(client_id));
@@ -218,7 +221,7 @@ impl World {
             }
             _ => return false,
         };
-        if id % ID_RANGE_SIZE != WRITE_ID {
+        if id % ID_RANGE_SIZE != WRITE_ID_OFFSET {
             self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id - id % ID_RANGE_SIZE, input));
         }
         true
@@ -227,7 +230,7 @@ impl World {
     /// Processes an event for a recipe. Returns the inputs for the client.
     pub(super) fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
         let (id, input) = match step {
-            // This `Begin` was scheduled in an earlier phase.
+            // Ignore an outdated `Begin`, which was scheduled in an earlier phase.
             ClaimStep::Begin if !self.are_claims_contested() || self.recipes(client_id).claim.is_some() => {
                 return Vec::new();
             }
@@ -241,7 +244,7 @@ impl World {
             ClaimStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
         self.outcome.marks.record_variant(&input);
-        let is_answer = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
+        let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
         let now = self.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
@@ -266,7 +269,7 @@ impl World {
                 None
             }
             RecipeOutput::Finished => {
-                self.finish_claim(client_id, id, is_answer);
+                self.finish_claim(client_id, id, is_store_reply);
                 None
             }
         };
@@ -333,7 +336,8 @@ impl World {
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
-            // The write may be delayed: a session keeps its writes in order, but a driver may use several sessions.
+            // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
+            // writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
                 let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
                 self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
@@ -439,14 +443,14 @@ impl World {
         }
     }
 
-    /// Cleans up a finished claim. `is_answer` says whether the recipe's last input was a reply from the store.
-    fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
+    /// Cleans up a finished claim. `is_store_reply` says whether the recipe's last input was a reply from the store.
+    fn finish_claim(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // A claim that has ended tries to revoke its lease, and gives up after one TTL. So a claim that finishes
-        // earlier, on a reply, has revoked its lease.
+        // A claim that has ended tries to revoke its lease, and gives up after one TTL. So if a reply from the store
+        // finishes the claim before that TTL has passed, the lease has been revoked.
         let is_revoked =
-            is_answer && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
+            is_store_reply && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
             self.check_released(client_id, &fence);
         }
@@ -472,7 +476,7 @@ impl World {
     }
 
     fn submit_write(&mut self, client_id: u8, payload: Bytes) -> Option<ClientInput> {
-        let operation = OperationId(self.recipes(client_id).claim.as_ref()?.id + WRITE_ID);
+        let operation = OperationId(self.recipes(client_id).claim.as_ref()?.id + WRITE_ID_OFFSET);
         let deadline = self.now() + self.scenario.cluster.client_deadline;
         Some(ClientInput::Submit {
             operation,
@@ -515,7 +519,7 @@ impl World {
             // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
             // after the clients stop.
             let is_outrun =
-                || self.has_outrun_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
+                || self.has_forced_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
             store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
         };
         if self.scenario.workload.lockers == 0 {
@@ -532,7 +536,8 @@ impl World {
     }
 }
 
-/// Whether a request proclaims a new value for a leader. No other request compares a key's modification revision.
+/// Whether a request proclaims a new value for a leader. Such a request is recognized by its comparison of a key's
+/// modification revision, which no other request of a recipe has.
 fn is_proclamation(payload: &[u8]) -> bool {
     let Some(Operation::If { compares, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
     compares.items().any(|compare| matches!(compare.target, iosdb_store::Target::Modified(_)))

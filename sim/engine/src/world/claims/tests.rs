@@ -1,4 +1,4 @@
-//! Tests that the oracle reports a violation if and only if a rule for claims is broken.
+//! Tests that the oracle reports a violation if and only if a rule for locks, elections or semaphores is broken.
 
 use super::*;
 use crate::scenario::{Scenario, Workload};
@@ -15,7 +15,7 @@ fn holding(token: u64, until: Time) -> Holding {
     Holding { lease: LeaseId(token), fence: Some(fence(token)), until }
 }
 
-/// Writes or deletes a key that was created at the revision `token`.
+/// Reports a write of a key that was created at the revision `token`, or its deletion if `value` is `None`.
 fn change(world: &mut World, key: &[u8], token: u64, value: Option<&str>) {
     let revision = Revision(token);
     let metadata = Metadata { created: revision, modified: revision, version: 1, lease: LeaseId(token) };

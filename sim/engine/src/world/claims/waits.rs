@@ -1,4 +1,6 @@
 //! For the oracle `wakeup`: finds recipes that are still waiting although the awaited event has happened.
+//!
+//! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
 
 use super::{Recipes, SimClaim};
 use crate::world::{World, client::SimClient};
@@ -10,7 +12,7 @@ use iosdb_store::{
 };
 
 /// A recipe that has a reason to act, but no pending request other than a lease refresh. `attempts_ended` is copied
-/// from its [`RequestLog`].
+/// from the recipe's [`RequestLog`], so that the oracle sees a new wait after each attempt of the recipe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::world) enum RecipeWait {
     /// The claim with this id has reached the front of the queue.
@@ -53,7 +55,7 @@ impl RequestLog {
         }
     }
 
-    /// The number of requests that have ended; `None` while a request other than a refresh is pending.
+    /// Returns `attempts_ended`, or `None` while a request other than a refresh is pending.
     fn attempts_ended_if_idle(&self) -> Option<u64> {
         self.pending.is_empty().then_some(self.attempts_ended)
     }
@@ -67,7 +69,7 @@ fn compared_key(payload: &[u8]) -> Option<Bytes> {
 }
 
 impl Recipes {
-    /// The claim, if it has neither won nor ended.
+    /// The client's claim, if it has not been granted yet and has not ended.
     fn waiting_claim(&self) -> Option<&SimClaim> {
         self.claim.as_ref().filter(|claim| claim.fence.is_none() && claim.ended_at.is_none())
     }

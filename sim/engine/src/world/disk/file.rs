@@ -8,6 +8,7 @@ use iosdb_core::FileId;
 /// A write that no sync has covered yet.
 #[derive(Clone, Debug)]
 pub(super) struct CachedWrite {
+    /// The number of the disk operation that made the write, counted over the whole run from 1.
     pub(super) nth: u32,
     pub(super) incarnation: u32,
     pub(super) offset: u64,
@@ -55,7 +56,7 @@ impl File {
         }
     }
 
-    /// Applies a power loss.
+    /// Applies a power loss. `effect` decides the fate of each unsynced write, and of an unsynced directory entry.
     pub(super) fn lose_power(
         &mut self,
         effect: &mut impl FnMut(UnsyncedWrite) -> Persistence,
@@ -104,7 +105,7 @@ impl File {
         self.entry = DirEntry::Durable;
     }
 
-    /// Keeps part of a write: a prefix of its bytes, or any subset of its sectors.
+    /// Keeps part of a write: a prefix of its bytes, or any subset of its sectors. The random `bits` select the part.
     fn tear(&mut self, offset: u64, bytes: &Bytes, bits: u64) {
         if bits & 1 == 0 {
             let length = (bits >> 1) % (bytes.len() as u64 + 1);

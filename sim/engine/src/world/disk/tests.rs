@@ -148,7 +148,8 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
         write(&mut disk, 1, 500, bytes(b'a', 2000));
         disk.crash_power(|_| Persistence::Torn(bits));
         let after = disk.read(SEGMENT, 0, SIZE as usize).unwrap();
-        assert!(after[16..500].iter().chain(&after[2500..]).all(|byte| *byte == 0), "only its own range is touched");
+        let mut outside = after[16..500].iter().chain(&after[2500..]);
+        assert!(outside.all(|byte| *byte == 0), "no byte outside the write changes");
         let content = &after[500..2500];
         let prefix = content.iter().position(|byte| *byte == 0).unwrap_or(content.len());
         if content[prefix..].iter().all(|byte| *byte == 0) {
@@ -156,7 +157,7 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
         } else {
             sectors += 1;
             for sector in after.chunks(SECTOR as usize).skip(1).take(3) {
-                assert!(sector.iter().all(|byte| *byte == sector[0]), "sectors are whole");
+                assert!(sector.iter().all(|byte| *byte == sector[0]), "no sector is written only in part");
             }
         }
     }

@@ -1,12 +1,18 @@
-//! A [`Follower`] keeps an archive while a client changes keys, leases and users. Members and the follower crash, the
-//! clock jumps, and the history is compacted. Tasks are delayed, fail before or after they take effect, and outlive
-//! their follower. The guarantees of `docs/backup.md`:
+//! Tests continuous backup under faults.
+//!
+//! An archive consists of *objects*: *bases* (full backups) and *segments* (files of later changes). The [`Follower`]
+//! is the client that writes the archive; it is not a member. Its *tasks* are the requests and storage operations that
+//! it asks its driver to perform.
+//!
+//! The follower runs while another client changes keys, leases and users. Members and the follower crash, the clock
+//! jumps, and the history is compacted. Tasks are delayed, fail before or after they take effect, or take effect after
+//! their follower has crashed. The drill checks the guarantees of `docs/backup.md`:
 //!
 //! - A restore to a given moment is either refused, or yields exactly the keys, leases, users, times and authors of
 //!   that moment. That also holds if one object of the archive is missing. A damaged segment is refused.
 //! - Once the faults end, the archive reaches the newest state, and the follower reports that to the cluster.
-//! - Unless compaction has outrun the follower, every moment from the first base to the end of the archive can be
-//!   restored, except for moments older than `keep_for`.
+//! - Every moment from the first base to the end of the archive can be restored, except for moments older than
+//!   `keep_for`. This does not hold if compaction has *outrun* the follower: removed changes before they were read.
 
 use super::{
     Drill, configuration_of, durable_options, encode,
@@ -54,8 +60,8 @@ struct Truth {
 
 impl Truth {
     fn of(store: &Store) -> Self {
-        let (of_keys, mut stamps) = (store.iter().filter_map(|pair| store.key_stamp(pair.key)), Vec::new());
-        of_keys.chain(store.leases().map(|lease| store.lease_stamp(lease))).for_each(|it| it.encode(&mut stamps));
+        let (key_stamps, mut stamps) = (store.iter().filter_map(|pair| store.key_stamp(pair.key)), Vec::new());
+        key_stamps.chain(store.leases().map(|lease| store.lease_stamp(lease))).for_each(|it| it.encode(&mut stamps));
         Self { revision: store.revision(), contents: Contents::of(store), lease_users: lease_users(store), stamps }
     }
 }
@@ -64,6 +70,7 @@ struct Run<'a> {
     drill: Drill,
     random: &'a mut Random,
     marks: &'a mut Coverage,
+    /// The empty store with which a member starts.
     blank: Store,
     options: FollowOptions,
     follower: Follower,
@@ -78,6 +85,7 @@ struct Run<'a> {
     first_base: Option<Point>,
     /// Whether compaction has removed changes before the follower read them.
     was_outrun: bool,
+    /// The number of requests so far that change users or roles.
     auth_requests: usize,
 }
 
@@ -95,7 +103,7 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     let reported = run.store()?.usage().backup.map(|backup| backup.time);
     audit::require(reported <= run.catalog().end().map(|end| end.time), "a follower reports more than it has stored")?;
     run.check_moments(!run.was_outrun)?;
-    run.check_loss()?;
+    run.check_lost_object()?;
     run.drill.audit()
 }
 
@@ -282,7 +290,8 @@ impl<'a> Run<'a> {
         Ok(done)
     }
 
-    /// Reads go to any member, because all members must serve the same stream of changes.
+    /// Sends a request of the follower to the cluster. A read goes to a random member, because all members must
+    /// serve the same stream of changes.
     fn ask(&mut self, request: BackupRequest) -> Result<Option<Bytes>, Inconsistency> {
         let operation = Operation::Backup(request);
         let payload = encode(&[operation]);
@@ -301,7 +310,7 @@ impl<'a> Run<'a> {
         let result = self.follower.finish(self.drill.cluster.now, task, done);
         self.was_outrun |= matches!(result, Err(FollowError::Outrun(_)));
         let is_broken = matches!(result, Err(FollowError::InvalidReply | FollowError::Diverged(_)));
-        audit::require(!is_broken, "a page does not continue the stream")
+        audit::require(!is_broken, "a reply to the follower is invalid or does not continue the stream of changes")
     }
 
     // ---- Checks.
@@ -316,6 +325,8 @@ impl<'a> Run<'a> {
         Some(state)
     }
 
+    /// Restores a random sample of the moments in `truth`, and compares the states. With `must_be_complete`, the
+    /// archive may not refuse a moment that it should still cover.
     fn check_moments(&mut self, must_be_complete: bool) -> AuditResult {
         let (catalog, now) = (self.catalog(), self.store()?.time_of_day().unwrap_or_default());
         let kept_from = self.first_base.map(|base| base.time).max(self.options.keep_for.map(|span| now - span));
@@ -354,7 +365,7 @@ impl<'a> Run<'a> {
 
     /// Removes one object, and checks that no restore yields a wrong state. If the object is a segment, also checks
     /// that a damaged copy of it is refused.
-    fn check_loss(&mut self) -> AuditResult {
+    fn check_lost_object(&mut self) -> AuditResult {
         let object = *self.random.pick(&self.objects.keys().copied().collect::<Vec<_>>());
         let mut content = self.objects.remove(&object).expect("the object was picked from this map").0.to_vec();
         let offset = self.random.below(content.len() as u64) as usize;

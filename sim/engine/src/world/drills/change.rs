@@ -1,11 +1,13 @@
-//! An operator requests a change that may be unsafe, while some members are unreachable. The guarantees:
+//! An operator requests a configuration change that may be unsafe, while some members are unreachable. The change may
+//! add or replace a member, which then joins with a *new disk*. The drill checks these guarantees:
 //!
 //! - The change alters what the operator has asked for, and nothing else.
-//! - The leader accepts the change if and only if the reachable members contain both quorums of the new configuration,
-//!   and the new disk (if any) is up to date. Without `force`, the new disk does not count towards these quorums.
-//! - A refused change has no effect. The repetition of an accepted change succeeds, and has no further effect.
-//! - From the moment at which an accepted change is shown as done, the cluster needs no removed disk. Without `force`
-//!   the cluster does not need the new disk either. No acknowledged write is lost.
+//! - The leader accepts the change if and only if the reachable members contain a phase 1 and a phase 2 quorum of the
+//!   new configuration, and the new disk (if any) is up to date. Without `force`, the new disk does not count towards
+//!   these quorums.
+//! - A refused change has no effect. Repeating an accepted change succeeds, and has no further effect.
+//! - As soon as an accepted change is reported as done, the cluster works without the removed disks. If the change was
+//!   not forced, the cluster also works without the new disk. No acknowledged write is lost.
 
 use super::{Drill, ELECTION_TIMEOUTS_MAX, MEMBERS_MAX, POLL_INTERVAL, configuration_of};
 use crate::{
@@ -21,10 +23,10 @@ use iosdb_core::{
 };
 use iosdb_store::Operation;
 
-/// The machines of the drill when the change is requested.
+/// The state of the drill's machines when the change is requested.
 struct Situation {
     leader: NodeId,
-    /// The machines that the leader reaches, and whose disks are up to date.
+    /// The machines that are reachable from the leader and have up-to-date disks.
     healthy: NodeSet,
     /// The machine with a new disk, if there is one.
     joined: NodeSet,
@@ -49,7 +51,10 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window, ..old_draft };
     let change = match drill.leader()?.roster().edited(&edit) {
         Ok(Some(change)) => change,
-        other => return audit::require(!joined.difference(healthy).is_empty(), &format!("the edit gives {other:?}")),
+        other => {
+            let problem = format!("a valid edit yields {other:?} instead of a change");
+            return audit::require(!joined.difference(healthy).is_empty(), &problem);
+        }
     };
     audit::compare("edited configuration", (change.epoch, &change.draft), (Epoch(1), &draft))?;
 
@@ -126,12 +131,12 @@ fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsis
     Ok(Situation { leader: roster.node, healthy, joined, edit })
 }
 
-/// Delivers one message at a time, until `member` shows the change as done.
+/// Delivers one message at a time, until `member` reports the change as done.
 fn wait_until_done(drill: &mut Drill, member: NodeId, change: &Change) -> AuditResult {
     let cluster = &mut drill.cluster;
     let deadline = cluster.now + cluster.options.election_timeout.times(ELECTION_TIMEOUTS_MAX);
     while cluster.node(member).is_none_or(|node| node.roster().progress_of(change) != ChangeProgress::Done) {
-        audit::require(cluster.now < deadline, "an accepted change is never done")?;
+        audit::require(cluster.now < deadline, "an accepted change never completes")?;
         match cluster.network.pop_front() {
             Some(envelope) => cluster.deliver(envelope),
             None => cluster.fire_timers(cluster.now + POLL_INTERVAL, cluster.ids()),

@@ -1,6 +1,7 @@
-//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the log
-//! index reaches the next multiple of 64, whatever the quorum system, and no other member stops. In a cluster of two
-//! the leader stops, because nothing shows which state is right.
+//! A drill in which one member executes one request wrongly. Members compare their states at every log index that is a
+//! multiple of 64. The faulty member must stop within an election timeout after the next such index, whatever the
+//! quorum system, and no other member may stop. In a cluster of two, the leader must stop instead, because nothing
+//! shows which state is right.
 
 use super::{Drill, MEMBERS_MAX, configuration_of, encode};
 use crate::{
@@ -23,8 +24,8 @@ const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
 const PUT: Operation<'static> = Operation::put_with_lease(b"key", b"right", LEASE);
 const READ: Operation<'static> = Operation::get(b"key");
-/// A request, and the request that one member executes instead. Each substitution corrupts a different part of the
-/// state, but not the revision.
+/// Pairs of a request and the request that the faulty member executes instead. Each substitution corrupts a different
+/// part of the state, but not the revision.
 const SUBSTITUTIONS: [(Operation<'static>, Operation<'static>); 5] = [
     (PUT, Operation::put_with_lease(b"key", b"wrong", LEASE)),
     (PUT, Operation::put_with_lease(b"kex", b"right", LEASE)),
@@ -66,7 +67,7 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
         drill.start(absent_member, service(absent_member))?;
     }
     drill.run_for_timeouts(2);
-    audit::compare("stopped members, while all states are right", &drill.cluster.observer.faults[..], &[])?;
+    audit::compare("members that stop before any state is wrong", &drill.cluster.observer.faults[..], &[])?;
 
     if right == PUT {
         drill.write(&[GRANT])?;
@@ -82,7 +83,7 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
     audit::require(wrongly_stopped.is_empty(), "a member with the right state is told to stop")?;
     let expected = if members.len() == 2 { status.node } else { faulty_member };
     let stopped = drill.cluster.observer.faults.iter().map(|(id, fault)| (*id, matches!(fault, Fault::State { .. })));
-    audit::compare("members that stop for a wrong state", stopped.collect(), vec![(expected, true)])?;
+    audit::compare("members that stop because states differ", stopped.collect(), vec![(expected, true)])?;
     drill.audit()
 }
 

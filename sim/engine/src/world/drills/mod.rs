@@ -1,5 +1,5 @@
-//! Drills: scripted tests that take place after some runs, on a separate small cluster. The right result of a drill is
-//! known exactly.
+//! Drills: scripted tests that take place after some runs, on a separate small cluster. The correct result of a drill
+//! is known exactly.
 //!
 //! The oracles of a run assume one cluster, whose members have correct states and durable disks, and whose operator
 //! requests only safe changes. Most drills break one of these assumptions. A drill's cluster has instant disks and
@@ -7,8 +7,8 @@
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
-//! Each drill draws its own options, such as lazy or eager seals. A drill may also run without persistence, unless it
-//! uses backups.
+//! Each drill draws its own options, such as when a journal record counts as durable ([`Seal`]). A drill may also run
+//! without persistence, unless it uses backups.
 
 mod archive;
 mod change;
@@ -52,6 +52,7 @@ const ELECTION_TIMEOUTS_MAX: u64 = 40;
 
 impl World {
     pub(super) fn run_drills(&mut self) {
+        // Drills need the store, so there are none if the members run another service.
         if self.subject.is_some() {
             return;
         }
@@ -118,7 +119,7 @@ fn encode(operations: &[Operation<'_>]) -> Bytes {
     iosdb_store::encode(operations).expect("the requests of a drill are valid")
 }
 
-/// What the members of a drill have done.
+/// Records the outputs of a drill's members.
 #[derive(Default)]
 struct Observer {
     faults: Vec<(NodeId, Fault)>,
@@ -159,7 +160,7 @@ struct Drill {
 }
 
 impl Drill {
-    /// A cluster with formatted disks, whose members are down.
+    /// A cluster whose disks are formatted and whose members have not started.
     fn new(configuration: Configuration, options: Options) -> Self {
         let cluster = RamCluster::formatted(configuration, options, AnyService::default(), Observer::default());
         Self { cluster, caller: users::certified(0), session: None, unix_ns: 0 }
@@ -229,7 +230,7 @@ impl Drill {
         }
     }
 
-    /// The blocks and the index of a new snapshot of the leader.
+    /// Makes the leader take a new snapshot. Returns the snapshot's blocks, and the last log index that it covers.
     fn copy_snapshot(&mut self) -> Result<(Vec<Bytes>, Index), Inconsistency> {
         let above = self.leader()?.applied();
         let deadline = self.cluster.now + self.cluster.options.election_timeout.times(ELECTION_TIMEOUTS_MAX);

@@ -1,5 +1,6 @@
-//! Clients send requests to the members of a cluster without faults. In an ordinary run, retries and fallbacks hide a
-//! member that serves nobody, or serves only slowly. Here no request is retried. The guarantees:
+//! In this drill, clients send requests to the members of a fault-free cluster. In an ordinary run, retries and
+//! fallbacks would hide a member that answers slowly or not at all. Here no request is retried. The drill checks these
+//! guarantees:
 //!
 //! - A member that waits for the bootstrap reports the role `Bootstrapping`, and refuses commands.
 //! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.
@@ -69,14 +70,14 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     drill.cluster.observer.sent_kinds.clear();
     drill.run_for_timeouts(2);
     let needless = drill.cluster.observer.sent_kinds.iter().find(|kind| !IDLE_MESSAGES.contains(kind));
-    audit::compare("needless message of an idle cluster", needless, None)?;
+    audit::compare("needless message sent by an idle cluster", needless, None)?;
 
     let follower = NodeId((leader.0 + 1) % size);
     let requests = send_round(&mut drill, random, (session, ROUNDS + 1), &[follower]);
     drill.cluster.step(follower, Input::Shutdown);
     for request in &requests {
         let is_refused = matches!(response_to(&drill, request)?, ClientResponse::Refused { .. });
-        audit::require(is_refused, "a follower serves a request without its peers")?;
+        audit::require(is_refused, "a follower that shuts down does not refuse a pending request")?;
     }
     drill.audit()
 }
@@ -126,7 +127,8 @@ fn response_to<'a>(drill: &'a Drill, request: &SentRequest) -> Result<&'a Client
     }
 }
 
-/// Checks the response to a request that was sent after `earlier_revision` was known. Returns the response's revision.
+/// Checks the response to a request that was sent after a client had seen `earlier_revision`. Returns the response's
+/// revision, or `earlier_revision` if the response refers the client to the leader.
 fn check_response(
     drill: &Drill,
     request: &SentRequest,

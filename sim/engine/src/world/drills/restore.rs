@@ -1,14 +1,14 @@
-//! A new cluster is restored from a backup of the run. A client of that cluster writes, takes a second backup, and
-//! writes more. The second backup is restored twice, and each time the client of the previous cluster returns. The
-//! drill checks these guarantees of `docs/backup.md`:
+//! The restore drill. A new cluster is restored from a backup that was taken during the simulated run. A client of that
+//! cluster writes, takes a second backup, and writes more. The second backup is restored twice, and each time the
+//! client of the previous cluster tries to use the restored one. The drill checks these guarantees of `docs/backup.md`:
 //!
 //! - A backup contains no old value of an overwritten key, either in the history or in a cached reply.
 //! - Members with different states do not form a cluster. No member serves a read before the cluster has started.
 //! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
 //! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
 //! - Users, passwords, roles and the owners of leases match the backup.
-//! - Revisions, lease ids and session ids are above all that earlier clusters have issued, including those issued after
-//!   the backup was taken.
+//! - Revisions, lease ids and session ids are higher than any that earlier clusters have issued, including those issued
+//!   after the backup was taken.
 //! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
 
 use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
@@ -50,7 +50,7 @@ pub(super) struct Contents {
     /// The time to live of each lease.
     leases: BTreeMap<LeaseId, Span>,
     /// The replies to all queries about users and roles.
-    users: Vec<Vec<u8>>,
+    auth_replies: Vec<Vec<u8>>,
 }
 
 /// What the client knows of earlier clusters.
@@ -64,8 +64,8 @@ struct OldClient {
 }
 
 impl Backup {
-    /// A backup with this state, which must have the keys and leases of `original`. `None` if the service is not the
-    /// store.
+    /// Creates a backup from `state`, which is expected to have the keys and leases of `original`. Returns `None` if
+    /// the service is not the store.
     pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
         Some(Self { state, contents: Contents::of(original.service().store()?) })
     }
@@ -74,7 +74,7 @@ impl Backup {
         let contents = self.state.service().store().map(Contents::of);
         audit::require(
             contents.as_ref() == Some(&self.contents),
-            "a backup has other keys, leases or users than its cluster",
+            "the keys, leases or users of a backup differ from those of its cluster",
         )
     }
 }
@@ -104,8 +104,8 @@ impl Contents {
         let leases = store.leases().filter_map(ttl).collect();
         let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
         let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
-        let users = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
-        let mut contents = Self { entries: entries.collect(), leases, users };
+        let auth_replies = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
+        let mut contents = Self { entries: entries.collect(), leases, auth_replies };
         contents.remove_keys_of_missing_leases();
         contents
     }
@@ -143,7 +143,7 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
     }
 }
 
-/// One pair of flags per lease, in order. The flags say which of the two tenants may use that lease.
+/// One pair of flags per lease, in order. The flags say which of the two users in `TENANTS` may use that lease.
 pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     let may_use = |lease, client| {
         let request = encode(&[Operation::Revoke { lease }]);
@@ -156,7 +156,8 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
     let revision = backup.state.revision();
     let mut old_client = OldClient { revision, highest_number: revision.0, ..OldClient::default() };
     for generation in 0..3 {
-        // Only the clock distinguishes two restores of one backup. So a restore with a wrong clock ends the drill.
+        // Only the time of day keeps two restores of one backup from issuing the same revisions and ids. With a wrong
+        // clock that guarantee is lost, so the drill makes no further restore afterwards.
         let is_clock_wrong = generation == 1 && random.below(3) == 0 || revision.0 >= FIRST_RESTORE_MICROS;
         let micros = if is_clock_wrong {
             *random.pick(&WRONG_CLOCK_MICROS)
@@ -185,36 +186,38 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
     Ok(())
 }
 
-/// Restores a cluster of one to three members, and waits for its start.
+/// Restores a cluster of one to three members, and waits until it has started.
 fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Random) -> Result<Drill, Inconsistency> {
     let configuration = configuration_of(1 + random.below(3) as u8, QuorumSpec::Majority);
     let mut drill = Drill::new(configuration.clone(), durable_options(random));
     drill.unix_ns = micros * 1000;
     let members = drill.cluster.ids();
-    let mut format = |drill: &mut Drill, id: NodeId, leases| {
+    let mut restore_member = |drill: &mut Drill, id: NodeId, leases| {
         let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
         let restoration = restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?;
-        // The stamp filter must not keep a view of the old cluster. Such a bug would rarely show: it stops log time
-        // only if the first new view has the same number. So the drill checks the filter directly.
-        audit::compare("stamp filter of a restored state", restoration.state().counting(), StampFilter::ZERO)?;
+        // The stamp filter, which decides whether a batch advances log time, must not remember a view of the old
+        // cluster. Such a bug would rarely show: log time would stop only if the first view of the new cluster equalled
+        // the remembered view. So the drill checks the filter directly.
+        audit::compare("stamp filter of a restored state", restoration.state().stamp_filter(), StampFilter::ZERO)?;
         drill.cluster.stop(id);
         drill.cluster.replace_disk(id, restoration);
         Ok::<(), Inconsistency>(())
     };
     if members.len() == 2 && !backup.contents.leases.is_empty() {
-        format(&mut drill, NodeId(0), RestoredLeases::Keep)?;
-        format(&mut drill, NodeId(1), RestoredLeases::Drop)?;
+        restore_member(&mut drill, NodeId(0), RestoredLeases::Keep)?;
+        restore_member(&mut drill, NodeId(1), RestoredLeases::Drop)?;
         drill.start_all()?;
         drill.run_for_timeouts(3);
         let is_refused = drill.cluster.nodes().all(|node| node.status().cluster.is_none());
         audit::require(is_refused, "members with different states form a cluster")?;
     }
-    members.iter().try_for_each(|id| format(&mut drill, id, leases))?;
+    members.iter().try_for_each(|id| restore_member(&mut drill, id, leases))?;
     drill.start_all()?;
     if drill.cluster.node(NodeId(0)).is_some_and(|node| node.origin().is_waiting()) {
         let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"key")]) };
         let response = drill.cluster.request(NodeId(0), ClientRequest::new(1, read));
-        audit::require(refusal(response) == Some(Refusal::NotReady), "a read is served before the start")?;
+        let is_refused = refusal(response) == Some(Refusal::NotReady);
+        audit::require(is_refused, "a restored cluster serves a read before it has started")?;
     }
     let revision = drill.leader()?.status().revision;
     if random.below(2) == 0 {

@@ -1,8 +1,8 @@
 //! Random calls of the method `Maintenance/Alarm`, and their checks. The oracle `model` checks which writes are
 //! refused while an alarm is active.
 //!
-//! Each activation names a new member id, and a client deactivates only an alarm that is active. So an alarm is active
-//! during at most one interval of the log.
+//! Each activation uses a member id that was never used before, and a client deactivates only an alarm that is active.
+//! So an alarm never becomes active again after its deactivation.
 
 use super::{
     calls::{Method, brief},
@@ -65,8 +65,8 @@ impl World {
     }
 
     /// Lists the alarms. The member executes a write before it answers, which brings its state up to date. So the list
-    /// must have each alarm that is active throughout the call. The exception is a member with a full disk: it skips
-    /// that write, and reports `NOSPACE` for itself.
+    /// must contain each alarm that is active throughout the call. The exception is a member with a full disk: it
+    /// skips that write, and reports `NOSPACE` for itself.
     pub(super) fn list_alarms(&mut self, client: u8) {
         let active_before = self.active_alarms().clone();
         self.call(client, Method::unary(ALARM), &[AlarmRequest::default()], move |world, context, reply| {

@@ -50,7 +50,7 @@ pub(super) enum Failure {
     Refused(String),
     /// The call has timed out or lost its connection, or its stream has ended.
     Unknown(String),
-    /// An error specific to the request. It is a violation unless the call's check finds a cause for it.
+    /// An error specific to the request. The error is a violation unless the call's check can explain it.
     Error(String),
 }
 
@@ -89,15 +89,17 @@ pub(super) struct Context {
     pub executed: i64,
     /// The store was compacted at least up to this revision.
     pub compacted: i64,
-    /// The member had applied at least this index.
+    /// The member `node` had applied at least this index.
     pub applied: Index,
     /// The log index at which the call's token was issued.
     pub token: Option<Index>,
-    /// The call's number in the trace. `None` if the call is a workload operation, which has its own number there.
+    /// The call's number in the trace. `None` if the call is a workload operation, because the trace then uses the
+    /// operation's number.
     pub number: Option<u32>,
 }
 
 impl Context {
+    /// Checks that a reply's revision is at least the highest one that was executed before the call began.
     pub fn check_fresh(&self, revision: i64) -> Verdict {
         ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
         Ok(())
@@ -108,10 +110,10 @@ impl Context {
 pub(super) struct Method {
     pub path: &'static str,
     pub oracle: Oracle,
-    /// Whether the call has several replies. If so, its check also sees the end of the stream, as a failure.
+    /// Whether the call has several replies. If so, the end of the stream is passed to the call's check as a `Failure`.
     pub is_stream: bool,
     pub timeout: Timeout,
-    /// The position in the history, if the call is a workload operation.
+    /// If the call is a workload operation, its position in the run's history of operations.
     pub position: Option<usize>,
 }
 
@@ -120,7 +122,7 @@ pub(super) enum Timeout {
     /// The scenario's `client_deadline`.
     Usual,
     After(Span),
-    /// No timeout. A unary call must then end in the liveness phase at the latest.
+    /// No timeout. A unary call must still end, at the latest during the run's liveness phase.
     Never,
 }
 
@@ -158,6 +160,7 @@ pub(super) struct EtcdClient {
     pub timer: Timer,
     pub watches: Watches,
     pub holder: LeaseHolder,
+    /// The client's authentication token, and the log index at which it was issued.
     pub token: Option<(String, Index)>,
 }
 
@@ -321,7 +324,8 @@ impl World {
         }
     }
 
-    pub(super) fn turn_etcd_client(&mut self, client: u8) {
+    /// Runs one turn of a client: it handles the replies and timeouts of its calls, and sends its pending bytes.
+    pub(super) fn run_etcd_client_turn(&mut self, client: u8) {
         self.etcd_client(client).timer = Timer::default();
         if self.clients[usize::from(client)].paused {
             return;
@@ -362,8 +366,10 @@ impl World {
             grpc.receive(&mem::take(&mut connection.received));
             grpc.advance().is_ok()
         };
-        let may_be_broken = self.phase != Phase::Safety && !self.budget.stable_members().contains(connection.node);
-        is_open && !connection.has_ended && !may_be_broken
+        // After the safety phase, only the stable members must make progress, so the client leaves any other member.
+        let should_leave_member =
+            self.phase != Phase::Safety && !self.budget.stable_members().contains(connection.node);
+        is_open && !connection.has_ended && !should_leave_member
     }
 
     /// The next reply of a call, or its failure.
@@ -408,6 +414,7 @@ impl World {
             sometimes!(self.outcome, EtcdCorruptAlarm, text == CORRUPT);
         }
         let is_denied = matches!(&reply, Err(Failure::Refused(text)) if is_denial(text));
+        // In a run with users, every client except the administrator is a tenant. Only a tenant may be denied.
         let rights_verdict = match self.is_tenant(client) {
             true => self.check_etcd_rights(&context, reply.as_ref().err()),
             false if is_denied => Err("the call is denied".into()),
@@ -439,12 +446,16 @@ impl World {
         let Some(header) = header.filter(|_| !context.path.starts_with("/grpc.health")) else { return Ok(()) };
         ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
         let executed = self.executed_revision();
-        ensure!(header.revision <= executed, "the header has revision {}, but {executed} is the last", header.revision);
+        ensure!(
+            header.revision <= executed,
+            "the header has revision {}, but the highest executed revision is {executed}",
+            header.revision
+        );
         Ok(())
     }
 
-    /// Whether the gateway's member knew a leader throughout the call. While a member knows no leader, some methods
-    /// read its local state.
+    /// Whether the member that serves the call knew a leader throughout the call. While a member knows no leader, some
+    /// methods read that member's local state.
     pub(super) fn had_leader(&self, context: &Context) -> bool {
         self.etcd.leaderless_at.get(&context.node).is_none_or(|at| *at < context.began_at)
     }

@@ -1,7 +1,8 @@
 //! The connections between etcd clients and gateways: byte streams on the simulated links.
 //!
-//! A stream cannot skip bytes. So if the network loses or damages a segment, nothing more arrives in that direction,
-//! and both ends later learn that the connection is broken. Bytes for a paused process wait in its receive buffer.
+//! As in TCP, a stream travels in *segments* and cannot skip bytes. So if the network loses or damages a segment,
+//! nothing more arrives in that direction, and both ends later learn that the connection is broken. Bytes for a paused
+//! process wait in its receive buffer.
 
 use super::EtcdStep;
 use crate::{
@@ -36,6 +37,7 @@ pub(super) struct Connection {
     pub has_ended: bool,
 }
 
+/// The state of the member's end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MemberEnd {
     /// No segment has arrived yet.
@@ -45,18 +47,19 @@ enum MemberEnd {
 }
 
 impl World {
-    /// Opens a connection to a random member. In the liveness phase, picks a stable member, and a voter if possible.
+    /// Opens a connection to a random member. In the liveness phase, picks a stable member (one whose faults have
+    /// ended). After the safety phase, prefers a voter to a learner.
     pub(super) fn open_etcd_connection(&mut self, client: u8) -> usize {
         let connection = self.etcd.connections.len();
         let mut members: Vec<NodeId> = match self.phase {
             Phase::Liveness(_) => self.budget.stable_members().iter().collect(),
             _ => self.processes.iter().filter(|process| !process.is_spare).map(|process| process.id).collect(),
         };
-        let votes = |id: &NodeId| {
+        let is_voter = |id: &NodeId| {
             self.processes[usize::from(id.0)].node.as_ref().is_some_and(|node| node.status().role != Role::Learner)
         };
-        if self.phase != Phase::Safety && members.iter().any(votes) {
-            members.retain(votes);
+        if self.phase != Phase::Safety && members.iter().any(is_voter) {
+            members.retain(is_voter);
         }
         let bits = self.choose.u64(Stream::Etcd, &[connection as u64]);
         self.etcd.connections.push(Connection {

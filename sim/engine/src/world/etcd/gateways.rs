@@ -1,4 +1,5 @@
-//! The driver of a member's gateway. It passes inputs, responses and the member's status as `runtime/` does.
+//! The driver of a member's gateway. Like `runtime/`, it passes the gateway's inputs to the node, and the node's
+//! responses and status to the gateway.
 //!
 //! A gateway is created on its first connection, and dies with the member's process. A gateway is a client of its node,
 //! so it is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and the gateway must
@@ -129,7 +130,8 @@ impl World {
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A
-    /// membership change is refused unless the fault budget admits it. The same rule applies to the operator's changes.
+    /// membership change is refused unless the [fault budget](crate::world::fault_budget) admits it, just like a change
+    /// that the simulated operator requests.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {
@@ -177,7 +179,7 @@ impl World {
         }
     }
 
-    /// Ends the calls at a member that has shut down.
+    /// Ends the gateway's open calls when its member has shut down.
     pub(in crate::world) fn stop_gateway(&mut self, id: NodeId) {
         if self.etcd.gateways.contains_key(&id) {
             let now = self.local_time(id);

@@ -27,6 +27,7 @@ fn url_path(path: &str) -> Option<&'static str> {
     PATHS.iter().find(|(grpc, _)| *grpc == path).map(|(_, url)| *url)
 }
 
+/// Whether clients may call the method with this gRPC path as JSON.
 pub(super) fn serves(path: &str) -> bool {
     url_path(path).is_some()
 }

@@ -2,7 +2,7 @@
 //!
 //! Three rules together amount to linearizability. For a reply with revision R:
 //! - If the reply reports a change, it must match the model's reply in the state at R - 1. The store's changes at R
-//!   must be exactly the model's.
+//!   must be exactly the changes that the model makes.
 //! - Any other reply must match the model's reply in the state at R.
 //! - In both cases, that state must include every revision that any member had executed before the call began. The log
 //!   is executed in order, so a later call cannot take effect before those revisions.
@@ -47,7 +47,7 @@ pub(super) struct RequestGenerator<'a> {
     pub compacted: i64,
     value: Bytes,
     lease: i64,
-    /// The keys that no operation of the request writes so far. etcd refuses a transaction that writes a key twice.
+    /// The keys that the operations generated so far do not write. etcd refuses a transaction that writes a key twice.
     unwritten_keys: Vec<u64>,
 }
 
@@ -56,7 +56,7 @@ fn key(number: u64) -> Bytes {
 }
 
 impl RequestGenerator<'_> {
-    /// A random `(key, range_end)`. It may cover keys of the random calls, keys of the other workloads, or both.
+    /// A random `(key, range_end)`. The range may cover keys that this module writes, keys of other workloads, or both.
     pub fn keys(&mut self) -> (Bytes, Bytes) {
         let first = self.random.below(KEY_COUNT);
         match self.random.below(8) {
@@ -70,7 +70,7 @@ impl RequestGenerator<'_> {
         }
     }
 
-    /// A recent revision, or one within 1 of the last compaction revision.
+    /// A recent revision, or a revision that differs from the compacted revision by at most 1.
     pub fn revision(&mut self) -> i64 {
         let is_near_compaction = self.compacted > 0 && self.random.one_in(3);
         let (base, spread) = if is_near_compaction { (self.compacted + 1, 3) } else { (self.executed, 8) };
@@ -206,7 +206,7 @@ impl World {
 
     pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {
         let mut generator = self.request_generator(client, random);
-        // Bank clients read old revisions, and do not expect a compaction.
+        // The clients of the bank workload read old revisions, and do not expect a compaction.
         if generator.random.one_in(10) && self.scenario.workload.bank_clients == 0 {
             return self.call_compact(client, generator.revision());
         }
@@ -214,7 +214,8 @@ impl World {
         if random.one_in(20) {
             return self.call_invalid(client, random);
         }
-        // Make writes unusual less often than other requests: an unusual write is invalid, and a run needs valid ones.
+        // `make_unusual` mutates one part of the request. Writes are mutated less often than other requests, because a
+        // mutated write is invalid, and a run needs valid writes.
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
         match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
             Some(text) => self.send_kv(client, &request, Method::unary, move |_, _, reply| check_rejected(text, reply)),
@@ -336,7 +337,9 @@ impl World {
         }
         let revisions = &self.etcd.revisions;
         let mut execution = Execution::new(revisions, base);
-        let mut expected = execution.execute(request).ok_or("a put keeps a part of a key that does not exist")?;
+        let mut expected = execution
+            .execute(request)
+            .ok_or("a put with ignore_value or ignore_lease succeeds for a key that does not exist")?;
         *header_of(&mut expected) = None;
         ensure!(
             *response == expected,
@@ -358,18 +361,21 @@ impl World {
         // A compaction does not make a read of the current revision fail. But such a read can get the error `COMPACTED`
         // if the member installs a snapshot, which replaces the member's history.
         let has_installed = self.outcome.counters.get(Counter::Installs) > 0;
-        let read_revision = |requested| match requested {
+        let oldest_revision_read = |requested| match requested {
             1.. => requested,
             _ if has_installed => oldest_allowed,
             _ => i64::MAX,
         };
         let is_too_large = matches!(failure, Failure::Refused(text) if text == TOO_LARGE);
-        ensure!(!is_too_large || !matches!(request, Request::RequestRange(_)), "a range is not read in pages");
+        ensure!(
+            !is_too_large || !matches!(request, Request::RequestRange(_)),
+            "a range is refused as too large, instead of being read in pages"
+        );
         for leaf in leaves(request) {
             match leaf {
                 Request::RequestRange(_) if failure.is(REPLY_TOO_LONG) && self.limits_etcd_replies() => return Ok(()),
                 Request::RequestRange(range)
-                    if failure.is(COMPACTED) && read_revision(range.revision) < self.etcd.compacted =>
+                    if failure.is(COMPACTED) && oldest_revision_read(range.revision) < self.etcd.compacted =>
                 {
                     self.outcome.marks.insert(Mark::EtcdReadCompacted);
                     return Ok(());

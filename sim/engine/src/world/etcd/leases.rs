@@ -1,12 +1,13 @@
-//! Random calls of the services `Lease`, `Lock` and `Election`, and their checks.
+//! Random calls of etcd's services `Lease`, `Lock` and `Election`, and their checks.
 //!
 //! A client gets a lease, and uses it for at most one lock or campaign. The checks are:
 //! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
 //!   was sent. After an acknowledged revocation, the lease and its keys are gone.
-//! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest of its queue. The key must
-//!   stay until the client releases it, or until the lease may have expired. So no two clients hold a lock at once.
+//! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest in the *queue*, which
+//!   consists of the keys of all contenders. The key must stay until the client releases it, or until the lease may
+//!   have expired. So no two clients hold a lock at once.
 //! - `Leader` and `Observe` report the oldest key at their revision, and only that key's creator can `Proclaim`.
-//! - In the liveness phase nobody refreshes a lease, so every call that waits for a lock must end.
+//! - In the liveness phase, which ends a run, nobody refreshes a lease. So every call that waits for a lock must end.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -40,11 +41,13 @@ use std::cell::Cell;
 
 /// The time to live of all leases, in seconds. It is the shortest that etcd's protocol can express.
 const TTL: i64 = 1;
-/// The part of the time to live that a client can rely on. It is safe if no clock is more than [`SKEW_MAX_PPM`] fast.
+/// The part of the time to live that a client can rely on, provided that no clock runs fast by more than
+/// [`SKEW_MAX_PPM`] parts per million.
 const RELIABLE_TTL: Span = Span::millis(990);
 const SKEW_MAX_PPM: u32 = 5000;
 /// Locks and campaigns share one queue, as they may in etcd.
 const NAME: &str = "etcd/queue";
+/// The start and the end of the range of keys in the queue.
 const QUEUE: (&[u8], &[u8]) = (b"etcd/queue/", b"etcd/queue0");
 const NOT_FOUND: &str = "requested lease not found";
 
@@ -61,6 +64,7 @@ pub(super) struct Lease {
     held_key: Option<LeaderKey>,
 }
 
+/// What one client knows about its own lease.
 #[derive(Default)]
 pub(super) struct LeaseHolder {
     /// The client's latest lease, or 0.
@@ -77,11 +81,12 @@ fn method(path: &'static str) -> Method {
 }
 
 impl World {
+    /// Makes one random call of these services for the client.
     pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
         let LeaseHolder { lease, has_contended, ref won_key } = self.etcd.clients[usize::from(client)].holder;
-        let is_over = self.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
+        let has_ended = self.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
         match (random.below(16), won_key.clone()) {
-            (roll, _) if lease == 0 || is_over && roll >= 4 || roll == 15 => self.call_grant(client, random),
+            (roll, _) if lease == 0 || has_ended && roll >= 4 || roll == 15 => self.call_grant(client, random),
             (8.., _) if !has_contended => self.contend(client, lease, random),
             (0 | 1, Some(leader)) | (8..10, Some(leader)) => self.call_proclaim(client, leader),
             (10..13, Some(leader)) => self.release(client, leader, random),
@@ -103,7 +108,7 @@ impl World {
 
     /// Checks a reply which says that a lease does not exist.
     pub(super) fn check_lease_ended(&mut self, id: i64) -> Verdict {
-        ensure!(!self.must_exist(id), "lease {id} has ended before its time");
+        ensure!(!self.must_exist(id), "lease {id} has ended before its TTL has passed");
         self.etcd.leases.entry(id).or_default().ended_at.get_or_insert(self.queue.now());
         Ok(())
     }
@@ -125,7 +130,7 @@ impl World {
         let request = LeaseGrantRequest { ttl: TTL, id };
         self.call(client, method("/etcdserverpb.Lease/LeaseGrant"), &[request], move |world, context, reply| {
             let reply: LeaseGrantResponse = or_check_failure!(reply);
-            ensure!(reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id), "the grant is {}", brief(&reply));
+            ensure!(reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id), "wrong grant: {}", brief(&reply));
             let lease =
                 Lease { granted_at: world.now(), valid_until: context.began_at + RELIABLE_TTL, ..Lease::default() };
             ensure!(world.etcd.leases.insert(reply.id, lease).is_none(), "lease {} is granted twice", reply.id);
@@ -187,7 +192,7 @@ impl World {
             let has_valid_times = (0..=TTL).contains(&reply.ttl) && reply.granted_ttl == TTL;
             ensure!(
                 has_valid_times && reply.keys == world.keys_of_lease(id, revision),
-                "the lease is {}",
+                "wrong TTL or keys in the reply {}",
                 brief(&reply)
             );
             world.check_lease_exists(context, id)
@@ -224,6 +229,7 @@ impl World {
         self.etcd.revisions.entries(QUEUE.0, QUEUE.1, revision).min_by_key(|entry| entry.create_revision)
     }
 
+    /// Calls either `Lock` or `Campaign` with the lease.
     fn contend(&mut self, client: u8, lease: i64, random: &mut Random) {
         self.etcd_client(client).holder.has_contended = true;
         let timeout = if random.one_in(4) { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
@@ -244,13 +250,19 @@ impl World {
             Ok(CampaignResponse { header, leader }) => {
                 let leader = leader.unwrap_or_default();
                 let expected = world.check_winner(context, lease, revision_of(header)?, &leader.key)?;
-                ensure!(leader == expected, "the leader is {}, not {}", brief(&expected), brief(&leader));
+                ensure!(
+                    leader == expected,
+                    "the leader is {}, but the reply says {}",
+                    brief(&expected),
+                    brief(&leader)
+                );
                 Ok(())
             }
             Err(failure) => world.check_contender_failure(lease, &failure),
         });
     }
 
+    /// Checks a reply which says that `key` has won the lock or the election, and records the winner.
     fn check_winner(&mut self, context: &Context, lease: i64, revision: i64, key: &Bytes) -> Result<LeaderKey, String> {
         context.check_fresh(revision)?;
         let head = self.head_of_queue(revision);
@@ -323,7 +335,10 @@ impl World {
         let request = ProclaimRequest { leader: Some(leader.clone()), value: value.clone() };
         self.call(client, method("/v3electionpb.Election/Proclaim"), &[request], move |world, _, reply| {
             if reply.as_ref().is_err_and(|failure| failure.is("election: not leader")) {
-                ensure!(!world.key_exists_at(&leader, world.executed_revision()), "the leader cannot proclaim");
+                ensure!(
+                    !world.key_exists_at(&leader, world.executed_revision()),
+                    "a proclamation is refused although the leader's key still exists"
+                );
                 return Ok(());
             }
             let ProclaimResponse { header } = or_check_failure!(reply);
@@ -341,7 +356,7 @@ impl World {
         let head = self.head_of_queue(revision);
         ensure!(
             reply.kv.as_ref() == head,
-            "the leader at revision {revision} is {}, not {}",
+            "the leader at revision {revision} is {}, but the reply says {}",
             brief(&head),
             brief(&reply.kv)
         );

@@ -1,4 +1,4 @@
-//! Random calls of the services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
+//! Random calls to etcd's services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
 //!
 //! Only a scenario's plan changes the membership. So a random call that asks for a membership change names an unknown
 //! member, and must be refused.
@@ -19,7 +19,7 @@ use iosdb_gateway::messages::etcdserverpb::{
 use prost::Message;
 use std::{cell::Cell, fmt::Debug};
 
-/// The timeout of a planned change, as in `etcdctl`.
+/// The timeout of a membership change that the scenario plans. It equals the default timeout of `etcdctl`.
 const CHANGE_TIMEOUT: Span = Span::secs(5);
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
@@ -81,14 +81,14 @@ impl World {
     /// Requests a change of an unknown member, and checks that it is refused.
     fn call_expecting_refusal(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call(client, Method::unary(path), &[request], |_, _, reply| match reply {
-            Ok(()) => Err("a member that does not exist is changed".to_owned()),
+            Ok(()) => Err("a request to change an unknown member has succeeded".to_owned()),
             Err(Failure::Error(text)) if text.contains("member not found") || text.contains("no new member") => Ok(()),
             Err(failure) => failure.check(),
         });
     }
 
     /// Lets the first etcd client promote a member of `add` or remove a member of `remove`. Returns false if no call is
-    /// made. The simulated operator must then request the change.
+    /// made. In that case the simulated operator must request the change instead.
     pub(in crate::world) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
         let can_use_etcd = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
         let Some(node) = add.iter().chain(remove.iter()).next() else { return false };
@@ -124,8 +124,8 @@ impl World {
         true
     }
 
-    /// Checks that the reply to a change shows the change, and that the voters in the reply are the members of a chosen
-    /// epoch.
+    /// Checks `members`, the list in the reply to a membership change. `node` must be a voter in the list exactly if
+    /// `is_voter` is true, and the voters must be the members of some chosen epoch.
     fn check_changed_members(&mut self, members: &[Member], node: NodeId, is_voter: bool) -> Verdict {
         let voters = members.iter().filter(|member| !member.is_learner);
         let voters: Vec<NodeId> = voters.map(|member| NodeId((member.id - 1) as u8)).collect();
@@ -174,7 +174,8 @@ impl World {
         });
     }
 
-    /// If the member knows a leader throughout the call, the backup must contain every write from before the call.
+    /// Downloads a snapshot. If the member knows a leader throughout the call, the snapshot must contain every write
+    /// from before the call.
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
@@ -184,7 +185,7 @@ impl World {
                 return Ok(());
             }
             let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
-            ensure!(remaining.replace(remaining_bytes) >= remaining_bytes, "the rest of a backup grows");
+            ensure!(remaining.replace(remaining_bytes) >= remaining_bytes, "a snapshot's `remaining_bytes` has grown");
             if world.had_leader(context) { context.check_fresh(revision_of(header)?) } else { Ok(()) }
         });
     }

@@ -1,12 +1,13 @@
 //! Clients that speak etcd's protocol, and the real gateway on each member.
 //!
-//! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. An etcd client is a part of a
-//! simulated client, so the two share pauses, crashes and links. An etcd client's workload operations go into the same
-//! history as those of native clients. All other calls of an etcd client write only keys under `etcd/`.
+//! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. Each etcd client belongs to one
+//! of the simulated native clients, and shares that client's pauses, crashes and links. An etcd client's workload
+//! operations go into the same history as those of native clients. All other calls of an etcd client write only keys
+//! under `etcd/`.
 //!
-//! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once.
-//! The reply's contents must match a naive model of etcd at that revision. Unless the call allows a stale reply, the
-//! revision must be at least the one that was current when the call began.
+//! Each reply names a revision, and the simulator records the store at every revision. So a reply can be checked as
+//! soon as it arrives: its contents must match a naive model of etcd at that revision. Unless the call allows a stale
+//! reply, the revision must be at least the one that was current when the call began.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -147,8 +148,8 @@ impl World {
         }
     }
 
-    /// Ends all etcd clients, and silences the gateways, because the calm stretch (`calm.rs`) measures failovers with
-    /// native clients only.
+    /// Ends all etcd clients. Without clients, the gateways stop running too. Called before the optional last part of a
+    /// run (`calm.rs`), which measures failovers with native clients only.
     pub(super) fn end_etcd_clients(&mut self) {
         for mut client in std::mem::take(&mut self.etcd.clients) {
             client.timer.cancel(&mut self.queue);
@@ -162,7 +163,7 @@ impl World {
             }
             EtcdStep::Reset { connection } => self.reset_etcd_connection(connection),
             EtcdStep::GatewayTurn { node } => self.turn_gateway(node),
-            EtcdStep::ClientTurn { client } => self.turn_etcd_client(client),
+            EtcdStep::ClientTurn { client } => self.run_etcd_client_turn(client),
             EtcdStep::Action { .. } if self.phase != Phase::Safety => {}
             EtcdStep::Action { client, activity, number } => {
                 self.schedule_etcd_action(client, activity, number + 1);
@@ -180,13 +181,14 @@ impl World {
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),
-            // Tenants skip leases and locks, whose checks do not handle denials.
+            // A tenant is a client with restricted rights. It uses no leases or locks, because their checks do not
+            // handle denials.
             Activity::Leases if self.is_tenant(client) => {}
             Activity::Leases => self.use_lease(client, random),
         }
     }
 
-    /// Spreads the actions over the run. A third of them follow their predecessor at once, so that they overlap.
+    /// Spreads the actions over the run. A third of them begin right after the previous action, so that calls overlap.
     fn schedule_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
         let workload = self.scenario.workload.etcd;
         let total = match activity {
@@ -205,13 +207,14 @@ impl World {
 
     /// The additional time that etcd clients get in the liveness phase. A gateway has a fixed request timeout, whatever
     /// the scenario. A call may wait for that whole timeout if the call uses a session or a leader from before the
-    /// cluster healed. The call's retry may wait as long again, because one more member crashes in that phase.
+    /// cluster healed. The retry may wait as long again, because the simulator crashes a member in the liveness phase.
     pub(super) fn etcd_recovery_time(&self) -> Span {
         if self.etcd.clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
     }
 
-    /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not a
-    /// stable member, because a gateway depends on its member's link to the leader.
+    /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not one
+    /// of the *stable* members, whose faults have ended. Such a leader may be cut off, and a gateway makes progress
+    /// only if its member can reach the leader.
     pub(super) fn unfinished_etcd_work(&self) -> Option<String> {
         let unfinished = self.etcd.clients.iter().enumerate().find_map(|(id, client)| {
             if client.watches.is_lagging(&self.etcd.revisions, self.executed_revision()) {

@@ -1,5 +1,5 @@
-//! A naive model of etcd's key-value API. It reads the simulator's record of the store at every revision. It
-//! follows etcd's specification, and shares no code with the gateway or the store.
+//! A naive model of etcd's key-value API. It works on the simulator's own list of all changes of the store, so it
+//! can read at any revision. It follows etcd's specification, and shares no code with the gateway or the store.
 
 use crate::world::World;
 use bytes::Bytes;
@@ -188,9 +188,10 @@ impl<'a> Execution<'a> {
         Some(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
     }
 
-    /// Every compare, even in a nested transaction, sees the state before the request. If the range has no entries, a
-    /// compare of the value fails, and a compare of any other field takes that field as 0. If `target` is an unknown
-    /// enum value, the two sides count as equal. If `result` is an unknown enum value, the compare holds.
+    /// Whether a comparison holds. Every comparison, even in a nested transaction, sees the state before the request.
+    /// If the range has no entries, a comparison of the value fails, and any other field counts as 0. If
+    /// `compare.target` is an unknown enum value, the two sides count as equal. If `compare.result` is an unknown enum
+    /// value, the comparison holds.
     fn holds(&self, compare: &Compare) -> bool {
         let target = compare.target_union.as_ref().expect("every compare of a simulated client has an operand");
         let holds_for = |entry: &KeyValue| {

@@ -1,4 +1,5 @@
-//! Workload operations, sent as etcd calls. They use the same keys as native clients, and are in the same history.
+//! Workload operations, sent as etcd calls. They use the same keys as the operations of native clients, and are
+//! recorded in the same history.
 
 use super::{
     calls::{Failure, Method, Timeout},
@@ -41,7 +42,7 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-/// The etcd request for a verb; `None` if etcd has no such request.
+/// The etcd request for a verb (one command of an operation); `None` if etcd has no such request.
 fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
     let get = |key: &Data| RangeRequest { key: key.0.clone(), serializable, ..Default::default() };
     let put = |key: &Data, value: &Data| {
@@ -78,7 +79,7 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
 }
 
 /// The answer that the history records for this etcd response; `None` if the response has the wrong type.
-/// `revision` has already been converted by `change_count`.
+/// The history stores each revision as a [`change_count`], and `revision` is already in that form.
 fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> {
     let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
@@ -124,8 +125,8 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
 
 impl World {
     /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
-    /// send it instead. One such case is the liveness phase with a leader that is not a stable member. A gateway may
-    /// be cut off from that leader, so only a native client is sure to reach it.
+    /// send it instead. That happens, for example, in the liveness phase if the leader is not a stable member (one
+    /// whose faults have ended). A gateway may be cut off from such a leader, but a native client can always reach it.
     pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
         let OperationRecord { client, origin, .. } = self.records[position];
         let timeout = match origin {
@@ -158,11 +159,11 @@ impl World {
             Err(Failure::Unknown(why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.outcome.counters.count(counter);
-        let is_done = counter == Counter::Answered || why.as_deref().is_some_and(is_denial);
+        let needs_no_retry = counter == Counter::Answered || why.as_deref().is_some_and(is_denial);
         if self.listener.is_some() {
             self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }
         self.history.end(self.now().0, position, outcome);
-        self.after_operation(client, number, origin, is_done);
+        self.after_operation(client, number, origin, needs_no_retry);
     }
 }

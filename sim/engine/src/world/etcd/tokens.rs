@@ -1,8 +1,10 @@
-//! Logs etcd clients in, if the run has users. Also checks the gateway's access decisions for the oracle `rights`.
+//! Performs the logins of etcd clients, if the simulated run has user accounts. Also checks the gateway's access
+//! decisions for the oracle `rights`.
 //!
-//! The first client has the certificate of `root`. A tenant logs in whenever a call is denied for lack of a valid
-//! token, as etcd's Go client does. It then uses the new token at every member. The requests that a gateway passes to
-//! its node are checked like native requests.
+//! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted rights
+//! (see [`users`]). A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The
+//! tenant then uses the new token at every member. The requests that a gateway passes to its node are checked like
+//! native requests.
 
 use super::{
     calls::{Context, Failure, Method, Verdict},
@@ -30,7 +32,7 @@ pub(super) fn is_denial(text: &str) -> bool {
     [NO_USER, INVALID_TOKEN, "etcdserver: permission denied"].iter().any(|denial| text.ends_with(denial))
 }
 
-/// The right that a method needs, if the gateway checks it by itself.
+/// The right that a method needs. `None` unless the gateway itself checks that right.
 fn right_of(path: &str) -> Option<Right> {
     Some(match path.rsplit('/').next()? {
         "Hash" | "HashKV" => Right::Root,
@@ -94,7 +96,7 @@ impl World {
                 Ok(AuthenticateResponse { token, .. }) => {
                     ensure!(!is_wrong, "a wrong password gets a token");
                     let index = token.split_once('.').and_then(|(_, index)| index.parse().ok());
-                    world.etcd_client(client).token = Some((token, Index(index.ok_or("a token names no index")?)));
+                    world.etcd_client(client).token = Some((token, Index(index.ok_or("a token has no log index")?)));
                     Ok(())
                 }
                 Err(failure) if failure.is("invalid user ID or password") || failure.is("is not enabled") => Ok(()),

@@ -19,11 +19,11 @@ const EMPTY_KEY: &str = "key is not provided";
 /// The suffix of the expected error message, if the mutation has made the request invalid.
 type Rejection = Option<&'static str>;
 
-/// Mutates one part of a valid request.
+/// Mutates one part of a valid request. Returns the expected error, if the request is now invalid.
 pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Rejection {
     match request {
-        Request::RequestRange(range) => change_range(range, random),
-        Request::RequestTxn(transaction) => change_transaction(transaction, random),
+        Request::RequestRange(range) => mutate_range(range, random),
+        Request::RequestTxn(transaction) => mutate_transaction(transaction, random),
         Request::RequestDeleteRange(delete) => clear(&mut delete.key),
         Request::RequestPut(put) if random.one_in(3) => {
             (put.ignore_value, put.value) = (true, "v".into());
@@ -42,7 +42,7 @@ fn clear(key: &mut Bytes) -> Rejection {
     Some(EMPTY_KEY)
 }
 
-fn change_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
+fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
     match random.below(10) {
         0 => return clear(&mut range.key),
         1 => {
@@ -58,7 +58,7 @@ fn change_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
     None
 }
 
-fn change_compare(compare: &mut Compare, random: &mut Random) -> Rejection {
+fn mutate_compare(compare: &mut Compare, random: &mut Random) -> Rejection {
     match (random.below(6), &mut compare.target_union) {
         (0, _) => return clear(&mut compare.key),
         (1, _) => compare.target = UNKNOWN_VARIANT,
@@ -70,11 +70,11 @@ fn change_compare(compare: &mut Compare, random: &mut Random) -> Rejection {
     None
 }
 
-fn change_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Rejection {
+fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Rejection {
     let TxnRequest { compare, success, failure } = transaction;
     if !compare.is_empty() && random.one_in(2) {
         let position = random.below(compare.len() as u64) as usize;
-        return change_compare(&mut compare[position], random);
+        return mutate_compare(&mut compare[position], random);
     }
     let branch = if random.one_in(4) { failure } else { success };
     if branch.is_empty() {

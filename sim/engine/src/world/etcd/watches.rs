@@ -1,11 +1,11 @@
 //! The watch stream of an etcd client, and the check of every response on it.
 //!
 //! The client behaves like etcd's Go client. It remembers for each watch the revision after the last event or progress
-//! notification, and resumes there on a new stream. A response must hold exactly the recorded events that match the
-//! watch, from the remembered revision up to the revision of the response's last event. This detects reordered,
-//! repeated and missing events, and revisions that are split between responses. A progress notification must not skip
-//! an undelivered event. Its revision must not decrease either, because the client would then get events twice after
-//! resuming.
+//! notification, and resumes there on a new stream. The simulator records all events of the store. A response must hold
+//! exactly those recorded events that match the watch, from the remembered revision up to the revision of the
+//! response's last event. This check detects reordered, repeated and missing events, and revisions that are split
+//! between responses. A progress notification must not skip an undelivered event. The revision of a notification must
+//! not move the watch backwards either, because the client would then get events twice after resuming.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -63,7 +63,7 @@ impl Watch {
     /// The events that the watch has not yet received, up to the revision `last`.
     fn missing_events(&self, revisions: &Revisions, last: i64) -> impl Iterator<Item = Event> {
         let WatchCreateRequest { key, range_end, filters, prev_kv, start_revision, .. } = &self.request;
-        // A filter has the same number as the type of event that it removes.
+        // In etcd's protocol, a filter has the same numeric value as the event type that it filters out.
         let matches =
             |event: &&Event| contains(key, range_end, &entry_of(event).key) && !filters.contains(&event.r#type);
         let convert = |event: &Event| Event { prev_kv: event.prev_kv.clone().filter(|_| *prev_kv), ..event.clone() };
@@ -91,8 +91,10 @@ impl Watch {
 }
 
 impl Watches {
-    /// Whether a watch waits for the confirmation of its creation or cancellation, for an event, or for a progress
-    /// notification that reaches the revision `last`.
+    /// Whether any watch still waits for one of these responses:
+    /// - the confirmation that the watch was created or canceled,
+    /// - an event up to the revision `last`,
+    /// - a progress notification that reaches the revision `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
         let awaits_id_or_event =
@@ -216,7 +218,8 @@ impl World {
             return confirmed.try_for_each(|watch| watch.advance(revisions, &[], revision));
         }
         let Some(position) = state.watches.iter().position(|watch| watch.id == Some(id)) else {
-            // The client may have canceled a watch that a compaction had just ended.
+            // An unknown watch may get only one kind of response: the confirmation of a cancellation. That happens if
+            // the client cancels a watch that a compaction has just ended.
             ensure!(response.canceled && response.compact_revision == 0, "the unknown watch {id} gets a response");
             return Ok(());
         };
@@ -255,7 +258,7 @@ impl World {
         ensure!(watches.iter().all(|watch| watch.id != Some(id)), "two watches get the id {id}");
         let watch =
             watches.iter_mut().find(|watch| watch.id.is_none()).ok_or("a watch is created without a request")?;
-        ensure!([0, id].contains(&watch.request.watch_id), "a watch gets the id {id} instead of its own");
+        ensure!([0, id].contains(&watch.request.watch_id), "a watch gets the id {id}, but requested another id");
         watch.id = Some(id);
         if watch.request.start_revision > 0 {
             return Ok(());
@@ -265,7 +268,9 @@ impl World {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Checks that the watch was ended by its client, a compaction, a denial, or the limit on the length of a reply.
+    /// Checks that the watch has ended for a valid reason: its client canceled it, its events were compacted, its user
+    /// lacks permission, or a reply exceeded the length limit.
+    ///
     /// After a compaction, the client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {

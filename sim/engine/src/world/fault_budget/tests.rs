@@ -1,4 +1,5 @@
-//! Tests of the fault budget: which damage it allows.
+//! Tests of the fault budget, which decides what disk damage the simulator may inject. The parent module defines the
+//! terms *stable member*, *clean disk*, *id slot*, *identity slot* and *eager seals*.
 
 use super::*;
 use crate::scenario::Liveness;
@@ -14,7 +15,8 @@ fn configuration(quorum: QuorumSpec) -> Configuration {
     Configuration::new(ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() }).unwrap()
 }
 
-/// A fault budget in which every disk is formatted and holds one record, with its id slot: a no-op accepted at index 1.
+/// A fault budget in which every disk is formatted and holds one record: a no-op accepted at index 1. The record's id
+/// slot (the second copy of its header) is written too.
 /// `core` lists the stable members; if it is empty, all members are stable.
 fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let configuration = configuration(quorum.clone());
@@ -60,6 +62,8 @@ fn run_journal(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
     }
 }
 
+/// Tries to damage the disk of `node`. Returns "done" if the damage is recorded, "forbidden" if the budget does not
+/// allow it, and "nothing" if the disk has no suitable target.
 fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) -> &'static str {
     let index = (part != RotPart::Identity).then_some(1);
     match budget.choose_rot_target(Chooser::new(1), NodeId(node), part, index, damage) {
@@ -195,7 +199,7 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
     budget.disks[0].records[0].slot = None;
     let RecordLocation { view, index, .. } = budget.disks[0].records[0];
     budget.record_acknowledgement(N0, view, index);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing", "seals are lazy");
+    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing", "eager seals are off");
     budget.has_eager_seals = true;
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing");
     budget.record_acknowledgement(N0, view, index);

@@ -34,7 +34,7 @@ impl Fault for Reconfigure {
 }
 
 impl World {
-    /// The epoch of the last committed change. It equals the count of committed changes so far.
+    /// The epoch that the last committed change began. Its number equals the count of committed changes so far.
     pub(in crate::world) fn last_epoch(&self) -> Epoch {
         self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
     }
@@ -51,7 +51,8 @@ impl World {
         true
     }
 
-    /// The roster of the target member, if it is running and not paused.
+    /// The target member's roster (its configuration and the disks that it knows), if the member is running and not
+    /// paused.
     pub(super) fn roster_of(&self, target: Target) -> Option<Roster> {
         let process = &self.processes[usize::from(self.resolve(target, None)?.0)];
         Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
@@ -69,8 +70,8 @@ impl World {
         }
     }
 
-    /// Whether the fault budget admits a change. An invalid change is always admitted: every member will refuse it, so
-    /// it can do no harm.
+    /// Whether the fault budget (the limit on damage that the cluster must survive) admits a change. An invalid change
+    /// is always admitted: every member will refuse it, so it can do no harm.
     pub(in crate::world) fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
         Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
     }

@@ -19,7 +19,7 @@ impl Fault for PauseClient {
         world.clients[usize::from(client)].paused = true;
         world.on_backpressure_change(client);
         if world.listener.is_some() {
-            world.trace(TraceEvent::Paused { end: Endpoint::Client(client) });
+            world.trace(TraceEvent::Paused { endpoint: Endpoint::Client(client) });
         }
         true
     }
@@ -72,8 +72,9 @@ impl Fault for CloseClient {
 }
 
 impl World {
-    /// Checks a closing client after each of its steps, and replaces its process once it is closed. A step need not
-    /// happen exactly at the deadline, but the client must be closed after its first step at or after the deadline.
+    /// Checks a closing client after each of its steps. Once the client is closed, a new process replaces it. The
+    /// client need not take a step exactly at the deadline. But once the deadline is reached, the client's next step
+    /// must leave it closed.
     pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
         let client = &self.clients[usize::from(client_id)];
         // Closing the native client does not end etcd calls. They end with the process.

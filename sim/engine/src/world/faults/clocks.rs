@@ -1,9 +1,10 @@
-//! Clock faults: rate errors and jumps.
+//! Clock faults: a clock runs too fast or too slow (a rate error), or it jumps.
 //!
 //! A node never sees its machine's clock go back, because its driver passes in a strictly monotonic time. After a jump
-//! backward, time stands still for the node: timers are late, and leases and grants last longer than they should. A
-//! jump forward is visible: timers fire early. If the node leads, log time jumps too, and sessions expire. Both kinds
-//! of jump exceed the clock error that a leader's lease assumes, so no scenario combines jumps and leader leases.
+//! backward, time stands still for the node: timers are late, and the leases that it holds or has granted last longer
+//! than they should. The node does see a jump forward: timers fire early. If the node leads, log time jumps too, and
+//! sessions expire. Both kinds of jump exceed the clock error that a leader's lease assumes, so no scenario combines
+//! jumps and leader leases.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -53,7 +54,7 @@ impl World {
                 label: "clock",
                 trace: format!("clock jumps back by {by}, and is frozen until it has caught up"),
                 story: format!(
-                    "{id}'s machine sets its clock back by {by}: for {id} it stands still until it has caught up."
+                    "{id}'s machine sets its clock back by {by}: time stands still for {id} until the clock catches up."
                 ),
             });
         }
@@ -66,7 +67,7 @@ impl World {
         });
     }
 
-    /// Restarts the clock of a healed node, if a jump backward has made that clock stand still.
+    /// Ends the effect of jumps when a node is healed. A clock that stands still after a jump backward runs again.
     pub(in crate::world) fn heal_clock(&mut self, id: NodeId) {
         let now = self.now();
         if self.processes[usize::from(id.0)].clock.heal(now) {

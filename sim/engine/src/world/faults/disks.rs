@@ -88,8 +88,8 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.is_disk_blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // If the node is paused, defer the notification. If it went into the event queue and the pause ended at
-            // this instant, it could overtake older notifications that were deferred.
+            // If the node is paused, defer the notification. In the event queue, the notification could overtake older
+            // deferred notifications if the pause ended at this instant.
             if process.paused {
                 process.deferred.push(event);
             } else {
@@ -100,7 +100,7 @@ impl World {
 }
 
 impl Fault for WipeDisk {
-    /// Wipes the disk, if rule 4 in `fault_budget.rs` allows it.
+    /// Wipes the disk, but only if the cluster must be able to survive that (rule 4 in `fault_budget.rs`).
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let node = self.node;
         if !world.budget.may_wipe(node, world.is_bootstrapped()) {

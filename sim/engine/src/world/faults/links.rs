@@ -1,4 +1,7 @@
 //! Link faults: partitions of all shapes, clogs, and changes of message priorities.
+//!
+//! A *block* is the set of links that one fault interrupts. A partition or a cut loses the messages on those links. A
+//! *clog* holds the messages back until it ends.
 
 use super::{Fault, Occurrence};
 use crate::{

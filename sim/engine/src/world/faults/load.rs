@@ -15,8 +15,9 @@ use iosdb_core::{NodeId, Span};
 const KEY_COUNT: u32 = 4;
 
 impl Fault for Load {
-    /// Each occurrence is one write.
+    /// Submits one write of the load, and schedules the next write as another occurrence of this fault.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        // The load consists of puts, so it does not apply if the members run another service than the store.
         if world.subject.is_some() {
             return false;
         }
@@ -29,6 +30,7 @@ impl Fault for Load {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
             world.schedule_after(Some(Span(over.0 / u64::from(writes))), next);
         }
+        // All clients except client 0 take turns. Client 0 writes only if it is the only client.
         let other_clients = u32::from(world.scenario.cluster.clients) - 1;
         let client = nth.checked_rem(other_clients).map_or(0, |other| other as u8 + 1);
         let mut value = format!("{line}:{nth}").into_bytes();

@@ -72,7 +72,7 @@ impl Fault for Pause {
         process.paused = true;
         world.outcome.counters.count(Counter::Pauses);
         if world.listener.is_some() {
-            world.trace(TraceEvent::Paused { end: Endpoint::Node(occurrence.node()) });
+            world.trace(TraceEvent::Paused { endpoint: Endpoint::Node(occurrence.node()) });
         }
         true
     }

@@ -17,8 +17,8 @@ use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span
 const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
-    /// Replaces the disk, if rule 4 in `fault_budget.rs` allows it. Once the new disk has joined, each later occurrence
-    /// of this fault asks the leader to make that disk a voter.
+    /// Replaces the disk, if the member may lose a whole disk (rule 4 in `fault_budget.rs`). Once the new disk has
+    /// joined, each later occurrence of this fault asks the leader to make that disk a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
@@ -50,7 +50,8 @@ impl Fault for Members {
 }
 
 impl World {
-    /// Takes the operator's next step towards the `wanted` members: starts new disks, and asks for the change.
+    /// Takes the operator's next step towards the `wanted` members: starts the spare machines among them with empty
+    /// disks, and requests the membership change.
     fn step_towards_members(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
         let members: NodeSet = roster.voters.keys().copied().collect();
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
@@ -61,7 +62,7 @@ impl World {
             }
         }
         if wanted.intersection(members).is_empty() {
-            // All current members are leaving, so the leader has nobody to hand over to yet. The leader is removed in
+            // All current members are leaving, so no voter could take over the leadership yet. The leader is removed in
             // a later step.
             remove.remove(roster.node);
         }
@@ -119,8 +120,8 @@ impl World {
         sometimes!(self.outcome, AllInitialMembersLeft, all_gone);
     }
 
-    /// The machine that a client reaches at the address of `id`. Operators point the address of a removed member at a
-    /// remaining one, because clients may know no other address.
+    /// The machine that a client reaches at the address of `id`. When a member is removed, the operator redirects its
+    /// address to a remaining member, because clients may know no other address.
     pub(in crate::world) fn machine_at(&self, id: NodeId) -> NodeId {
         let process = &self.processes[usize::from(id.0)];
         let is_member = || self.ghost.as_ref().is_none_or(|ghost| ghost.last_members().contains(&id));

@@ -1,4 +1,5 @@
-//! Faults in the content of messages between members: wrong state hashes, and views with a very high round.
+//! Faults in the content of messages between members: a member reports wrong hashes of its state (`Miscount`), or all
+//! members hear of a view with a very high round number (`Outbid`).
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -28,13 +29,13 @@ impl Fault for Miscount {
 }
 
 impl World {
-    /// True if both hold: this member leads, and a `Miscount` fault has hit some member earlier in the run.
+    /// Whether `node` is a leader, and a `Miscount` fault has hit any member earlier in the run.
     pub(in crate::world) fn leads_after_miscount(&self, node: NodeId) -> bool {
         self.processes[usize::from(node.0)].leading.is_some()
             && self.outcome.counters.get(Counter::WrongStateHashes) > 0
     }
 
-    /// Corrupts the state hash in a message if its sender has the `Miscount` fault.
+    /// Corrupts the state hash in a message if its sender, `node`, has the `Miscount` fault.
     pub(in crate::world) fn corrupt_state_hash(&self, node: NodeId, message: &mut PeerMessage) {
         if self.processes[usize::from(node.0)].impairment.reports_wrong_hashes
             && let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message
@@ -45,7 +46,8 @@ impl World {
 }
 
 impl Fault for Outbid {
-    /// Sends each member a forged answer to a pre-vote. Such an answer is only a hint, and changes no promise.
+    /// Sends each member a forged answer to a pre-vote, which claims that the sender has promised a view with the
+    /// fault's round. Such an answer is only a hint, and changes no promise.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let nodes = world.processes.len() as u8;
         if nodes == 1 {

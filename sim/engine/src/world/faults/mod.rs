@@ -60,7 +60,7 @@ impl Occurrence {
     }
 }
 
-/// The behaviour of a fault; `None` for a client's operation.
+/// The behaviour of the fault that `action` injects; `None` if the action is a client's operation.
 fn behaviour(action: &Action) -> Option<&dyn Fault> {
     Some(match action {
         Action::Client { .. } => return None,
@@ -106,7 +106,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
 
 impl World {
     /// Executes a line of the plan, unless the safety phase is over. The parameter `it` is the member whose event
-    /// triggered the line.
+    /// triggered the line. A scenario refers to that member with the word `it`, as in `when any leads pause it`.
     pub(super) fn run_plan_line(&mut self, line: usize, it: Option<NodeId>) {
         if self.phase != Phase::Safety {
             return;
@@ -152,8 +152,8 @@ impl World {
         had_effect
     }
 
-    /// Ends a fault, or begins it again. Does nothing in the liveness phase, so only the stable members are healed
-    /// and the others keep their faults.
+    /// Ends a fault, or begins it again. Does nothing once the safety phase is over. At that point the simulator heals
+    /// the *stable* members, which must then make progress, and the other members keep their faults.
     pub(super) fn begin_or_end_fault(&mut self, occurrence: Occurrence, begins: bool) {
         if self.phase != Phase::Safety {
             return;

@@ -16,7 +16,7 @@ use iosdb_core::{
 };
 use iosdb_store::Operation;
 
-/// The tag of every request to transfer leadership.
+/// The tag (request id) that all requests for a leadership transfer use.
 pub(super) const TRANSFER_TAG: u64 = 0;
 /// A key that is longer than any store accepts.
 const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
@@ -36,7 +36,8 @@ impl Fault for Inspect {
     }
 }
 
-/// Builds the requests of an inspection. Their tags differ from those of transfers and configuration changes.
+/// Builds the requests of an inspection: queries about the member, and invalid requests. Their tags (request ids)
+/// differ from the tags of leadership transfers and configuration changes.
 fn inspection_requests() -> Vec<ClientRequest> {
     // Sessions are registered at index 1 or later, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };
@@ -56,7 +57,8 @@ fn inspection_requests() -> Vec<ClientRequest> {
 }
 
 impl World {
-    /// Sends an operator's request to a member. The operator ignores the answer, but the checks still see it.
+    /// Sends an operator's request to a member. The operator ignores the answer, but the oracles still check that
+    /// answer.
     pub(in crate::world) fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
         // A plan line triggered by an earlier request may have stopped the process.
         if !self.processes[usize::from(node.0)].is_running() {
@@ -74,7 +76,7 @@ impl World {
     /// the operator's reads are invalid, so a read result is a violation.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
-            // A service other than the store might accept the payload of the operator's read.
+            // If `subject` is set, the members run a service other than the store, which might accept the read.
             ClientResponse::Read { .. } if self.subject.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
@@ -96,8 +98,8 @@ impl World {
         self.outcome.marks.insert(mark);
     }
 
-    /// Builds duplicates of the first and the last answered write. Each must get the answer of its original, or be
-    /// refused.
+    /// Builds duplicates of the first and the last answered write. Each duplicate must get the same answer as the
+    /// original write, or be refused.
     fn duplicate_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
         let answered =

@@ -38,7 +38,7 @@ fn delivery_is_independent_of_other_messages() {
     }
     assert!(all.iter().any(Vec::is_empty) && all.iter().any(|times| times.len() == 2));
     let again: Vec<_> = (0..50).map(|index| send(&mut one, 0, (0, 1), index)).collect();
-    assert_ne!(all, again, "a resent message gets a new random fate");
+    assert_ne!(all, again, "the random decisions are made anew for a resent message");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn low_priority_links_are_delayed_and_priorities_change() {
     scenario.order = Order::Priorities { by: RankedBy::Links, step };
     let first = delays(&scenario, 1);
     assert!(first[..6].iter().all(|delay| delay % 100 == 1 && *delay <= 301), "{first:?}");
-    assert!(first[..6].iter().any(|delay| *delay > 1) && first[6] < 10, "{first:?}: client links have no priority");
+    assert!(first[..6].iter().any(|delay| *delay > 1) && first[6] < 10, "{first:?}: client links get no extra delay");
     assert_ne!(first, delays(&scenario, 2));
     scenario.order = Order::Priorities { by: RankedBy::Nodes, step };
     for rankings in 1..4 {
@@ -117,7 +117,7 @@ fn low_priority_links_are_delayed_and_priorities_change() {
 }
 
 #[test]
-fn queue_limit_applies_only_in_the_safety_phase() {
+fn queue_limit_applies_only_until_the_network_is_healed_permanently() {
     let mut scenario = scenario();
     scenario.network.queue = 2;
     let mut network = network(&scenario);

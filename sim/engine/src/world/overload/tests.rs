@@ -19,7 +19,8 @@ fn violated_oracle(world: &World) -> Option<Oracle> {
     world.outcome.violation.as_ref().map(|violation| violation.oracle)
 }
 
-/// Lets time pass while the members do nothing. `before_sample` runs before each sample.
+/// Lets `timeouts` election timeouts pass while the members do nothing. The overload oracles sample the cluster several
+/// times per timeout, and `before_sample` runs before each sample.
 fn advance_idle(world: &mut World, timeouts: u64, mut before_sample: impl FnMut(&mut World)) {
     for _ in 0..timeouts * SAMPLES_PER_TIMEOUT {
         let next = world.now() + Span(world.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
@@ -76,7 +77,7 @@ fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
 }
 
 #[test]
-fn detects_duplicate_logging_and_excessive_resends() {
+fn a_request_must_not_enter_the_log_twice_or_be_resent_too_often() {
     let verdict_after = |times: &[u64]| {
         let mut world = loaded();
         times.iter().for_each(|time| world.check_traffic(N0, N1, &accept(*time)));
@@ -91,6 +92,7 @@ fn detects_duplicate_logging_and_excessive_resends() {
 fn a_send_buffer_must_not_overflow() {
     let mut world = loaded();
     let drained_at = world.buffer_frame((0, 1), 60_000).unwrap();
+    // At 100,000 bytes per second, the buffer drains in 60 hundredths of a second.
     assert_eq!((drained_at.since(world.now()).0 / 10_000_000, violated_oracle(&world)), (60, None));
     assert_eq!((world.buffer_frame((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }

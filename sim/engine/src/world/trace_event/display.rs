@@ -92,15 +92,15 @@ impl TraceEvent {
         match self {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
             TraceEvent::StartRefused { node, why } => write!(f, "{node} refuses to start: {why}"),
-            TraceEvent::Crashed { node, power: true } => write!(f, "{node} loses power"),
-            TraceEvent::Crashed { node, power: false } => write!(f, "{node} crashes, its machine does not"),
+            TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
+            TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
             TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
                 write!(f, "{node} unsynced writes: {lost} lost, {kept} kept, {torn} torn")
             }
             TraceEvent::Fenced { node, fault } => write!(f, "{node} stops itself: {fault}"),
             TraceEvent::Stopped { node } => write!(f, "{node} has stopped cleanly"),
-            TraceEvent::Paused { end } => write!(f, "{end} pauses"),
-            TraceEvent::Resumed { end } => write!(f, "{end} continues"),
+            TraceEvent::Paused { endpoint } => write!(f, "{endpoint} pauses"),
+            TraceEvent::Resumed { endpoint } => write!(f, "{endpoint} continues"),
             TraceEvent::Woken { node, turn: true } => write!(f, "{node} ends a loop iteration"),
             TraceEvent::Woken { node, turn: false } => write!(f, "{node} reaches a deadline"),
             TraceEvent::Link { node, peer, up } => {

@@ -1,4 +1,5 @@
-//! Tests that the oracle reports a waiter that is not woken up, but only while the waiter's path is healthy.
+//! Tests of the oracle `wakeup`. The oracle must report a waiter that is not woken up, but only while the waiter's
+//! *path* is healthy: the client, its connections, and the members at their ends.
 
 use super::*;
 use crate::world::scheduled::Scheduled;
