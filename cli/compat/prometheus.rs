@@ -137,7 +137,7 @@ fn etcd_compatible_series_exist_in_etcd() {
     // Use HTTP/1.0 to avoid chunked encoding, which could split a line.
     let [ours, theirs] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
         .map(|address| exchange(address, b"GET /metrics HTTP/1.0\r\n\r\n"));
-    // Skip what is not comparable: histogram buckets differ, and by default etcd does not export call durations.
+    // Skip incomparable metrics: histogram buckets differ, and by default etcd does not export call durations.
     let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
     let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
     let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();

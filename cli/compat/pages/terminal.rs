@@ -29,7 +29,7 @@ const VARYING: [&str; 9] =
 /// In commands, these paths are replaced by paths inside the terminal's temporary directory.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/var/lib", "/var/backups/ios", "/usr/local/bin"];
 /// The timeout of every wait. It must cover the slowest step: Patroni creating a new database on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// A command after which members wait longer before they start an election.
 pub const SLOW_ELECTIONS: &str = "export IOS_TIMING_ELECTION_TIMEOUT=3s";
 
@@ -98,7 +98,7 @@ impl Terminal {
         });
         let input = self.shell.0.stdin.as_mut().unwrap();
         writeln!(input, "{{ {command}\n}} </dev/null >{} 2>&1; echo $? >{}", output.display(), code.display()).unwrap();
-        eventually_within(PATIENCE, &format!("`{command}` ends"), || text_of(&code).ends_with('\n'));
+        eventually_within(COMMAND_TIMEOUT, &format!("`{command}` ends"), || text_of(&code).ends_with('\n'));
         (text_of(&code).trim().parse().unwrap(), output)
     }
 
@@ -111,7 +111,7 @@ impl Terminal {
 
     /// Repeats a command until it succeeds.
     pub fn wait_for(&mut self, command: &str) {
-        eventually_within(PATIENCE, command, || self.execute(command).0 == 0);
+        eventually_within(COMMAND_TIMEOUT, command, || self.execute(command).0 == 0);
     }
 
     /// Starts a command in the background, and returns the file that gets its output. `$!` is its process id.
@@ -119,7 +119,7 @@ impl Terminal {
         let command = command.split(" # ").next().unwrap().trim_end_matches([' ', '&']);
         let (_, output) = self.execute(&format!("{command} &"));
         if command.starts_with("ios dev") {
-            eventually_within(PATIENCE, "`ios dev` is ready", || text_of(&output).contains("ready:"));
+            eventually_within(COMMAND_TIMEOUT, "`ios dev` is ready", || text_of(&output).contains("ready:"));
         }
         output
     }
@@ -189,7 +189,7 @@ impl Terminal {
             if matches(&words(&shown, varies), &words(&printed, varies)) && (code == 0 || !expected.is_empty()) {
                 return;
             }
-            let may_retry = is_repeatable && started.elapsed() < PATIENCE;
+            let may_retry = is_repeatable && started.elapsed() < COMMAND_TIMEOUT;
             assert!(may_retry, "`{command}` exits with {code}, and prints:\n{printed}\nThe page shows:\n{expected}");
             thread::sleep(Duration::from_millis(100));
         }

@@ -49,7 +49,7 @@ pub struct Backup {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Check every byte of a backup or an archive, and show what it contains and what is missing
+    /// Check every byte of a backup or an archive, and show its contents and its gaps
     #[command(before_help = "Example:\n  ios backup inspect ios.backup")]
     Inspect {
         /// A file, a directory, s3://BUCKET/PATH, or - for standard input

@@ -21,7 +21,7 @@ pub struct Faults {
     pub wrong: u64,
 }
 
-/// What was written at one revision, and what the API servers saw of it.
+/// The write of one revision, and the events that the API servers received for it.
 #[derive(Clone, Default)]
 struct RevisionRecord {
     /// The hash of the key written at this revision; `None` if the write was not acknowledged.

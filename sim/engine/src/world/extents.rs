@@ -12,7 +12,7 @@ pub struct Extents {
 }
 
 impl Extents {
-    /// Writes `bytes` at `offset`, replacing what was there.
+    /// Writes `bytes` at `offset`, replacing the old bytes.
     pub fn write(&mut self, offset: u64, bytes: Bytes) {
         if !bytes.is_empty() {
             self.erase(offset, offset + bytes.len() as u64);

@@ -39,7 +39,7 @@ fn digest(number: u64) -> Digest {
     batch(number).digest()
 }
 
-/// A ghost, which is the simulator's record of what is true in a cluster. The cluster has three members and a window of
+/// A ghost, which is the simulator's record of a cluster's true state. The cluster has three members and a window of
 /// two. Most methods report one event to the ghost, and are named after what the member does.
 struct Fixture {
     ghost: Ghost,
