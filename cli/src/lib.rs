@@ -20,6 +20,7 @@ mod shell_commands;
 mod serve_command;
 pub mod temp_dir;
 mod temporary;
+mod durable;
 mod dev;
 mod repl;
 mod kv_commands;

@@ -10,6 +10,7 @@ mod recording;
 mod strace;
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
+use file_system::read_image;
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Configuration, ConfigurationDraft, DiskAction, NodeId, Options, RamCluster, ReadDisk, Span,
@@ -266,6 +267,34 @@ fn a_backup_replaces_the_old_backup_atomically() {
     assert_safe(&recording, |root, facts| {
         require(versions[facts.len()..].contains(&fs::read(root.join("backup")).ok()), "the backup is lost or torn")
     });
+}
+
+#[test]
+fn the_first_backup_in_a_new_directory_is_durable() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    machine.cluster.start_member(0);
+    put(&mut machine.client(), "a", &value_of("a"));
+    recording.run(&machine.cluster.command(&["backup", &format!("{}/backups/", machine.root.display())]), DONE);
+    let complete = read_image(&machine.root);
+    assert_safe(&recording, |root, facts| {
+        require(facts.is_empty() || read_image(root) == complete, "the backup is lost")
+    });
+}
+
+/// Without this, a certificate could outlive the record of its serial number, and nobody could revoke it.
+#[test]
+fn certificates_and_their_revocation_are_durable() {
+    let (machine, mut recording) = Machine::new("");
+    let directory = machine.root.join("etc/tls").display().to_string();
+    for arguments in [&["init"][..], &["issue", "billing"], &["revoke", "billing"]] {
+        recording.skip_crash_points();
+        let command = machine.cluster.command(&[&["tls", "--dir", &directory], arguments].concat());
+        recording.run(&command, Some(arguments[0]));
+        let complete = read_image(&machine.root);
+        assert_safe(&recording, |root, facts| {
+            require(!facts.contains(&arguments[0]) || read_image(root) == complete, "a file is lost or torn")
+        });
+    }
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use super::{
     input,
     keys::Identities,
-    location::{Location, directory_of},
+    location::Location,
     target::{Target, Writer},
 };
-use crate::{exit::CommandError, output::notice};
+use crate::{durable::directory_of, exit::CommandError, output::notice};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
     service::{Machine, Restorer, Service, Snapshotter},

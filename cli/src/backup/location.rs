@@ -1,12 +1,14 @@
 //! Where backups are kept: a local path, or a path in S3.
 
 use super::s3::{S3Path, SCHEME};
-use crate::exit::{CommandError, Exit};
+use crate::{
+    durable,
+    exit::{CommandError, Exit},
+};
 use std::{
     fmt,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, ErrorKind, IsTerminal, Read},
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -24,10 +26,6 @@ impl fmt::Display for Location {
             Self::S3(path) => path.fmt(f),
         }
     }
-}
-
-pub fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 impl Location {
@@ -70,11 +68,8 @@ impl Location {
     /// is not mounted.
     pub fn make_folder(&self) -> Result<(), CommandError> {
         match self {
-            Self::Local(path) if !path.is_dir() => {
-                let made = DirBuilder::new().mode(0o700).create(path);
-                made.and_then(|()| File::open(directory_of(path))?.sync_all()).map_err(self.error("make the directory"))
-            }
-            _ => Ok(()),
+            Self::Local(path) => durable::create_directory(path, 0o700).map_err(self.error("make the directory")),
+            Self::S3(_) => Ok(()),
         }
     }
 

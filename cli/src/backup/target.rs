@@ -4,10 +4,11 @@ use super::{
     file::{io_error, is_in_series},
     input::{is_backup, is_encrypted},
     keys::{Recipient, encryptor},
-    location::{Location, directory_of},
+    location::Location,
     s3::{S3Path, Upload},
 };
 use crate::{
+    durable::{directory_of, sync_parent},
     exit::{CommandError, Exit},
     output::{data, notice},
     temporary::TemporaryPath,
@@ -261,8 +262,7 @@ impl FileWriter {
         }
         if let Some(temporary_file) = &self.temporary_file {
             fs::rename(temporary_file.path(), &self.path).map_err(io_error("make", &self.path))?;
-            let directory = directory_of(&self.path);
-            File::open(directory).and_then(|directory| directory.sync_all()).map_err(io_error("sync", directory))?;
+            sync_parent(&self.path).map_err(io_error("sync", directory_of(&self.path)))?;
         }
         Ok(self.written_bytes)
     }

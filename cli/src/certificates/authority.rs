@@ -11,6 +11,7 @@
 
 use crate::{
     config::MemberConfig,
+    durable,
     exit::{CommandError, Exit},
 };
 use iosdb_core::message::is_wildcard;
@@ -22,9 +23,9 @@ use rcgen::{
 };
 use std::{
     collections::BTreeSet,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -75,7 +76,7 @@ impl Authority {
             return Err(CommandError::new(Exit::Usage, why));
         }
         let private = directory.join("authority");
-        let made = fs::create_dir_all(directory).and_then(|()| DirBuilder::new().mode(0o700).create(&private));
+        let made = durable::create_ancestors(&private).and_then(|()| durable::create_new_directory(&private, 0o700));
         made.map_err(|error| CommandError::system(&format!("make {}", private.display()), error))?;
         let authority = Self::open(directory)?;
         for ca in [CLIENT_CA, PEER_CA] {
@@ -188,16 +189,17 @@ impl Authority {
         fs::read_to_string(&path).map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
     }
 
-    /// Replaces a file atomically, because a member may be reading it. Key files are readable only by their owner.
+    /// Replaces a file durably, and atomically because a member may be reading it. Only the owner can read a key file.
     fn write(&self, name: &str, text: &str) -> Result<(), CommandError> {
         let (path, new) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         let write = || {
-            fs::create_dir_all(path.parent().unwrap_or(&self.directory))?;
+            durable::create_ancestors(&path)?;
             let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&new, &path)
+            fs::rename(&new, &path)?;
+            durable::sync_parent(&path)
         };
         write().map_err(|error| CommandError::system(&format!("write {}", path.display()), error))
     }
@@ -249,4 +251,20 @@ fn params(
     (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
     (params.key_usages, params.extended_key_usages) = (vec![KeyUsagePurpose::DigitalSignature], usages.to_vec());
     Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn existing_authorities_are_never_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let key = || fs::read(root.path().join("tls/authority/ca.key")).unwrap();
+        assert!(Authority::create(&root.path().join("tls")).is_ok());
+        let first_key = key();
+        for path in ["tls", "missing/../tls"] {
+            assert!(Authority::create(&root.path().join(path)).is_err() && key() == first_key, "{path}");
+        }
+    }
 }
