@@ -129,7 +129,7 @@ enum Command {
     Check(CheckArgs),
     /// Draw the run of a scenario file or a seed as an HTML page
     Diagram(DiagramArgs),
-    /// Insert known bugs into a copy of the source tree, one after the other; succeeds if the simulator finds each
+    /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
     Planted(PlantedArgs),
     /// List the oracles, faults, counters and situations
     List,

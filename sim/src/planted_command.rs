@@ -1,8 +1,7 @@
 //! `sim planted`: checks that the simulator finds known bugs.
 
-use crate::planted::{self, Bench, Spec, Tree, Trial};
+use crate::planted::{self, Bench, Simulator, Spec, Trial};
 use clap::Args;
-use iosdb_sim::Oracle;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
@@ -24,7 +23,7 @@ pub struct PlantedArgs {
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
     #[arg(long, conflicts_with_all = ["table", "keep", "explore"])]
     refinement: bool,
-    /// Leave the last bug in the copy of the source tree, for inspection
+    /// Leave the bugs of the last build in the copy of the source tree, for inspection
     #[arg(long)]
     keep: bool,
     /// Run only this many bugs; `--by` determines which ones
@@ -38,8 +37,8 @@ pub struct PlantedArgs {
     table: Option<PathBuf>,
 }
 
-/// Plants one bug after the other, and searches for each. Returns whether every bug was found. Some specs describe a
-/// harmless change instead of a bug; the result is also false if such a change caused a violation.
+/// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
+/// instead of a bug; the result is also false if such a change caused a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let mut specs = planted::load(&args.dir, root, &args.names)?;
@@ -54,59 +53,54 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         (Some(count), Some(key)) => planted::sample(specs, count, key),
         _ => specs,
     };
-    let bench = Bench::new(Tree::new(root, &args.scratch)?, cargo());
-    if args.explore || args.refinement {
-        let search = if args.explore { Bench::explore } else { Bench::check_refinement };
-        let all_passed = search_each(&specs, |spec| search(&bench, root, spec), print);
-        bench.clean()?;
-        return all_passed;
-    }
-    let trials = run(args, &bench, root, &specs);
+    let bench = Bench::new(root, &args.scratch, cargo())?;
+    let all_passed = if args.explore || args.refinement {
+        search_with_one_method(args, &bench, &specs, print)
+    } else {
+        run_trials(args, &bench, root, &specs, print)
+    };
     if !args.keep {
-        // Remove the last bug from the copy of the source tree, even after an error.
         bench.clean()?;
     }
-    let trials = trials?;
+    all_passed
+}
+
+/// Searches by exploration, or with only the oracle `refinement`.
+fn search_with_one_method(
+    args: &PlantedArgs,
+    bench: &Bench,
+    specs: &[Spec],
+    print: &dyn Fn(&str),
+) -> Result<bool, String> {
+    let mut all_passed = true;
+    let search = |simulator: &Simulator| if args.explore { simulator.explore() } else { simulator.check_refinement() };
+    bench.for_each(specs, search, |spec, found| {
+        all_passed &= found.is_some() != spec.harmless;
+        let text = found.map_or("nothing found".to_string(), |(oracle, file)| format!("{oracle}, {}", file.display()));
+        print(&format!("{}: {text}\n", spec.name));
+        Ok(())
+    })?;
+    Ok(all_passed)
+}
+
+/// Runs the campaigns of all specs. The table is updated after each bug, because all of them take a long time.
+fn run_trials(
+    args: &PlantedArgs,
+    bench: &Bench,
+    root: &Path,
+    specs: &[Spec],
+    print: &dyn Fn(&str),
+) -> Result<bool, String> {
+    let mut trials = Vec::new();
+    let record = |_: &Spec, trial: Trial| {
+        eprintln!("{}", planted::verdict(&trial));
+        update_row(args, &trial).map(|()| trials.push(trial))
+    };
+    bench.for_each(specs, |simulator| simulator.trial(root), record)?;
     if args.table.is_none() {
         print(&planted::page(&trials, "", |_| true));
     }
     Ok(trials.iter().all(|trial| trial.error().is_none()))
-}
-
-/// Runs a search for each spec. Returns whether every bug was found and no harmless change caused a violation.
-fn search_each(
-    specs: &[Spec],
-    search: impl Fn(&Spec) -> Result<Option<(Oracle, PathBuf)>, String>,
-    print: &dyn Fn(&str),
-) -> Result<bool, String> {
-    let mut all_passed = true;
-    for spec in specs {
-        let found = search(spec)?;
-        all_passed &= found.is_some() != spec.harmless;
-        let text = found.map_or("nothing found".to_string(), |(oracle, file)| format!("{oracle}, {}", file.display()));
-        print(&format!("{}: {text}\n", spec.name));
-    }
-    Ok(all_passed)
-}
-
-/// Runs all specs. An error in one spec does not stop the others. The table is updated after each bug, because running
-/// all of them takes a long time.
-fn run(args: &PlantedArgs, bench: &Bench, root: &Path, specs: &[Spec]) -> Result<Vec<Trial>, String> {
-    let (mut trials, mut errors) = (Vec::new(), Vec::new());
-    for spec in specs {
-        match bench.run(root, spec) {
-            Ok(trial) => {
-                eprintln!("{}", planted::verdict(&trial));
-                update_row(args, &trial)?;
-                trials.push(trial);
-            }
-            Err(error) => {
-                eprintln!("{}: {error}", spec.name);
-                errors.push(format!("{}: {}", spec.name, error.lines().next().unwrap_or_default()));
-            }
-        }
-    }
-    if errors.is_empty() { Ok(trials) } else { Err(errors.join("\n     ")) }
 }
 
 /// Updates the row of one bug in the table file.

@@ -1,5 +1,5 @@
-//! The run-time switches of the mutants. The mutants are built in a scratch copy of the workspace, where this file
-//! becomes the module `iosdb_core::mutant`.
+//! The run-time switches of mutants and planted bugs. Both are built in a scratch copy of the workspace, where this
+//! file becomes the module `iosdb_core::mutant`.
 //!
 //! The environment variable `IOS_MUTANT` holds the number of the active mutant, or `survey`. A *survey* is a run in
 //! which no mutant is active (it is unrelated to the surveys among members). In a survey, each switch records whether

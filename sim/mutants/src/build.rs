@@ -5,7 +5,7 @@
 use crate::{
     mutant::{Mutant, find_all, insert_switches},
     read,
-    tree::Tree,
+    tree::{SWITCH_MODULE, Tree},
     write,
 };
 use serde_json::Value;
@@ -15,7 +15,6 @@ use std::{
     process::{Command, Output},
 };
 
-const SWITCH: &str = include_str!("../inserted/switch.rs");
 const WORKER: &str = include_str!("../inserted/worker.rs");
 /// This file in the scratch copy lists the mutants of the last build, and whether each compiles.
 const LAST_BUILD_FILE: &str = "mutants.json";
@@ -114,10 +113,9 @@ impl<'a> Builder<'a> {
             let mutants = self.valid().filter(|(_, mutant)| mutant.file == *file).collect();
             edited.insert(file.clone(), insert_switches(&read(&self.root.join(file))?, mutants));
         }
-        let module = format!("extern crate self as iosdb_core;\npub mod mutant {{\n{SWITCH}}}\n");
         let profile = "[profile.mutant-tests]\ninherits = \"dev\"\ndebug = \"none\"\nincremental = false\n\
                        package = { iosdb-core.opt-level = 0, iosdb-store.opt-level = 0 }\n";
-        for (file, addition) in [("core/src/lib.rs", module.as_str()), ("Cargo.toml", profile)] {
+        for (file, addition) in [SWITCH_MODULE, ("Cargo.toml", profile)] {
             edited.insert(file.into(), read(&self.root.join(file))? + addition);
         }
         Ok(edited)

@@ -1,333 +1,105 @@
-//! Builds the simulator with a planted bug and runs campaigns. A campaign runs a range of seeds until one fails.
+//! Builds simulators that contain the planted bugs, and runs a search with each bug.
 
-use super::{Spec, Tree, spec::FAILOVER};
-use crate::{
-    failover_command::{FIGURES_FILE, compare},
-    report::Summary,
-};
-use iosdb_sim::{
-    Oracle, Trail,
-    internals::{
-        Profile,
-        scenario::{Expect, Refinement},
-        sweep::{Shard, Sweep},
-        world::World,
-    },
-};
+use super::{Simulator, Spec, Tree, switches};
 use std::{
-    fs,
+    collections::BTreeMap,
+    iter,
+    num::NonZero,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::Duration,
+    process::Command,
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
+    thread,
 };
 
-/// The first seed of each campaign. The median result of the campaigns is reported, so that a single lucky seed does
-/// not dominate.
-pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
+/// The cargo profile for a build with one bug. It is optimised for quick rebuilds.
+const SINGLE_PROFILE: &str = "planted";
+/// The cargo profile for a build with many bugs, whose searches take longer than the build.
+const SHARED_PROFILE: &str = "release";
 
-/// The cargo profile for these builds; it is optimised for quick rebuilds.
-const CARGO_PROFILE: &str = "planted";
-
-/// The time limit of a campaign. A bug can cause an endless loop that no oracle detects.
-const TIMEOUT: Duration = Duration::from_secs(600);
-/// The interval at which a running campaign is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Builds and runs planted bugs.
-#[derive(Clone, Debug)]
-pub struct Bench {
+pub struct Bench<'a> {
+    root: &'a Path,
     tree: Tree,
     cargo: PathBuf,
 }
 
-/// The result of one campaign.
-#[derive(Clone, PartialEq, Debug)]
-pub struct CampaignResult {
-    /// The number of seeds that the campaign ran.
-    pub seeds: u64,
-    pub seconds: f64,
-    /// The combined digest of the runs of those seeds.
-    pub digest: String,
-    /// The first oracle that fired, and the scenario file of the failing seed; `None` if nothing was found. If only the
-    /// failover times were out of tolerance, the pair is [`FAILOVER`] and the campaign's report file.
-    pub caught: Option<(String, PathBuf)>,
-}
-
-/// The results of all campaigns for one planted bug.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Trial {
-    pub spec: Spec,
-    /// One result per campaign.
-    pub results: Vec<CampaignResult>,
-    /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
-    /// changed code, or the change has no effect.
-    pub is_exercised: bool,
-    /// The shrunk scenario of the first campaign that found the bug.
-    pub shrunk: Option<ShrunkScenario>,
-}
-
-/// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
-#[derive(Clone, PartialEq, Debug)]
-pub struct ShrunkScenario {
-    /// The number of lines in the file, without comments and blank lines.
-    pub lines: usize,
-    /// The duration of shrinking in seconds.
-    pub seconds: f64,
-    /// Whether replaying the shrunk scenario produces the expected violation.
-    pub reproduces_failure: bool,
-    pub file: PathBuf,
-}
-
-impl Bench {
-    pub fn new(tree: Tree, cargo: PathBuf) -> Self {
-        Self { tree, cargo }
+impl<'a> Bench<'a> {
+    /// `scratch` is the directory for the copy of the workspace `root`.
+    pub fn new(root: &'a Path, scratch: &Path, cargo: PathBuf) -> Result<Self, String> {
+        Ok(Self { root, tree: Tree::new(root, scratch)?, cargo })
     }
 
-    /// Plants the bug of a spec, builds the simulator, and runs its campaigns. Returns an error if the result is
-    /// unknown: the code does not compile, or a campaign hangs.
-    pub fn run(&self, root: &Path, spec: &Spec) -> Result<Trial, String> {
-        self.tree.update(&spec.apply(root)?)?;
-        let simulator = self.build()?;
-        let out_dir = self.tree.scratch().join("found").join(&spec.name);
-        let mut results = Vec::new();
-        for first_seed in FIRST_SEEDS {
-            let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
-            let result = campaign(
-                &simulator,
-                first_seed..first_seed + spec.seeds,
-                Refinement::Off,
-                &out_dir,
-                figures.as_deref(),
-            )?;
-            // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
-            let trial_failed = result.caught.is_some() == spec.harmless;
-            results.push(result);
-            if trial_failed {
-                break;
-            }
+    /// Calls `search` for each spec, with a simulator in which only that bug is active, and passes the result to
+    /// `record`. Searches that share a build run in parallel. An error with one bug does not stop the others; all errors
+    /// are returned at the end.
+    pub fn for_each<T: Send>(
+        &self,
+        specs: &[Spec],
+        search: impl Fn(&Simulator) -> Result<T, String> + Sync,
+        mut record: impl FnMut(&Spec, T) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let (mut shared, mut single) = (Vec::new(), Vec::new());
+        for spec in specs {
+            let group = if switches::is_switchable(self.root, spec)? { &mut shared } else { &mut single };
+            group.push(spec);
         }
-        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
-        // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
-        let start = FIRST_SEEDS[results.len() - 1];
-        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
-        let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
-        let shrunk = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
-        Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
-    }
-
-    /// Plants the bug of a spec, builds the simulator, and runs the explorations that CI runs (`sim explore --gate`).
-    /// If there is a violation, returns the violated oracle and the file with the steps that lead to the violation.
-    pub fn explore(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
-        self.tree.update(&spec.apply(root)?)?;
-        let simulator = self.build()?;
-        let steps = self.tree.scratch().join("found").join(&spec.name).with_extension("steps");
-        let output = Command::new(&simulator).args(["explore", "--gate", "--output"]).arg(&steps).output();
-        let output = output.map_err(|error| format!("cannot run {}: {error}", simulator.display()))?;
-        match output.status.code() {
-            Some(0) => Ok(None),
-            Some(1) => {
-                let text =
-                    fs::read_to_string(&steps).map_err(|error| format!("cannot read {}: {error}", steps.display()));
-                let trail: Trail = text?.parse()?;
-                let Expect::Violation(oracle) = trail.scenario.expect else {
-                    return Err("the saved steps do not expect a violation".into());
-                };
-                Ok(Some((oracle, steps)))
+        let mut errors = Vec::new();
+        let mut finish = |spec: &Spec, result: Result<T, String>| {
+            if let Err(error) = result.and_then(|found| record(spec, found)) {
+                eprintln!("{}: {error}", spec.name);
+                errors.push(format!("{}: {}", spec.name, error.lines().next().unwrap_or_default()));
             }
-            _ => Err(format!("the exploration failed: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
+        };
+        if shared.len() > 1 {
+            let program = self.build(&switches::combine(self.root, &shared)?, SHARED_PROFILE)?;
+            let search = |switch: usize| search(&self.simulator(shared[switch], &program, Some(switch)));
+            in_parallel(shared.len(), search, |switch, result| finish(shared[switch], result));
+        } else {
+            single.append(&mut shared);
         }
+        for spec in single {
+            let program = spec.apply(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
+            finish(spec, program.and_then(|program| search(&self.simulator(spec, &program, None))));
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors.join("\n     ")) }
     }
 
-    /// Plants the bug of a spec, builds the simulator, and runs one campaign with only the oracle `refinement`. Returns
-    /// that oracle and the scenario file, if there is a violation.
-    pub fn check_refinement(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
-        self.tree.update(&spec.apply(root)?)?;
-        let out_dir = self.tree.scratch().join("found").join(&spec.name);
-        let result = campaign(&self.build()?, 0..spec.seeds, Refinement::Only, &out_dir, None)?;
-        let caught = result.caught.filter(|(oracle, _)| oracle == Oracle::Refinement.name());
-        Ok(caught.map(|(_, scenario)| (Oracle::Refinement, scenario)))
-    }
-
-    /// Removes the most recently planted bug from the copy of the source tree.
+    /// Removes the bugs from the copy of the source tree.
     pub fn clean(&self) -> Result<(), String> {
-        self.tree.update(&Default::default())
+        self.tree.update(&BTreeMap::new())
     }
 
-    fn build(&self) -> Result<PathBuf, String> {
+    fn simulator<'s>(&self, spec: &'s Spec, program: &'s Path, switch: Option<usize>) -> Simulator<'s> {
+        Simulator { spec, program, switch, out_dir: self.tree.scratch().join("found").join(&spec.name) }
+    }
+
+    /// Builds the simulator from the workspace with these edited files, and returns the path of the program.
+    fn build(&self, edited: &BTreeMap<String, String>, profile: &str) -> Result<PathBuf, String> {
+        self.tree.update(edited)?;
         let target = self.tree.scratch().join("target");
         let mut cargo = Command::new(&self.cargo);
         cargo.current_dir(self.tree.scratch()).env("CARGO_TARGET_DIR", &target);
-        let output = cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--profile", CARGO_PROFILE]).output();
+        let output = cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--profile", profile]).output();
         let output = output.map_err(|error| format!("cannot start {}: {error}", self.cargo.display()))?;
         if !output.status.success() {
             return Err(format!("the code does not compile:\n{}", String::from_utf8_lossy(&output.stderr).trim_end()));
         }
-        Ok(target.join(CARGO_PROFILE).join("sim"))
+        Ok(target.join(profile).join("sim"))
     }
 }
 
-/// Shrinks a scenario and replays the result.
-fn shrink_and_replay(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
-    let file = scenario.with_extension("small.ios");
-    let run = |arguments: &[&std::ffi::OsStr]| {
-        let output = Command::new(simulator).args(arguments).output();
-        output.map_err(|error| format!("cannot run {}: {error}", simulator.display()))
-    };
-    #[expect(clippy::disallowed_types, reason = "this measures how long shrinking takes; no run depends on it")]
-    let began = std::time::Instant::now();
-    let shrink_output = run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
-    let seconds = began.elapsed().as_secs_f64();
-    if !shrink_output.status.success() {
-        let message = String::from_utf8_lossy(&shrink_output.stderr);
-        return Err(format!("cannot shrink {}: {}", scenario.display(), message.trim_end()));
-    }
-    let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
-    let reproduces_failure = run(&["replay".as_ref(), file.as_ref()])?.status.success();
-    Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
-}
-
-/// The digest of these seeds when they run in the current process, which has no planted bug.
-fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
-    let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs };
-    format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
-}
-
-/// Runs seeds on a single processor core until a seed fails. If none fails and the file `figures` is given, compares
-/// the failover times with the reference figures in that file.
-fn campaign(
-    simulator: &Path,
-    seeds: std::ops::Range<u64>,
-    refinement: Refinement,
-    out_dir: &Path,
-    figures: Option<&Path>,
-) -> Result<CampaignResult, String> {
-    let io_error = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
-    fs::create_dir_all(out_dir).map_err(io_error)?;
-    let report = out_dir.join(format!("{}.json", seeds.start));
-    let mut child = Command::new(simulator)
-        .args([
-            "--seeds",
-            &format!("{}..{}", seeds.start, seeds.end),
-            "--jobs",
-            "1",
-            "--first",
-            "--no-shrink",
-            "--json",
-        ])
-        .args(["--refinement", refinement.name()])
-        .arg("--out")
-        .arg(out_dir)
-        .stdout(fs::File::create(&report).map_err(io_error)?)
-        .stderr(Stdio::null())
-        .spawn()
-        .map_err(io_error)?;
-    let mut polls_left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
-    while child.try_wait().map_err(io_error)?.is_none() {
-        if polls_left == 0 {
-            child.kill().and_then(|()| child.wait()).map_err(io_error)?;
-            return Err(format!("seeds {}..{} timed out after {TIMEOUT:?}", seeds.start, seeds.end));
+/// Calls `work` with each number below `count`, on one thread for each processor core. The calling thread passes each
+/// number and its result to `finish`.
+fn in_parallel<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync, mut finish: impl FnMut(usize, T)) {
+    let (next, work) = (&AtomicUsize::new(0), &work);
+    let take = move || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count);
+    let (sender, results) = mpsc::channel();
+    thread::scope(|scope| {
+        for sender in iter::repeat_n(sender, thread::available_parallelism().map_or(1, NonZero::get)) {
+            scope.spawn(move || iter::from_fn(take).try_for_each(|number| sender.send((number, work(number)))));
         }
-        polls_left -= 1;
-        #[expect(clippy::disallowed_methods, reason = "this waits for another process; no run depends on it")]
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    let text = fs::read_to_string(&report).map_err(io_error)?;
-    let summary: Summary =
-        serde_json::from_str(&text).map_err(|error| format!("seeds {seeds:?} end without a report: {error}"))?;
-    let caught = summary.violations.into_iter().next();
-    let caught = match (caught, figures) {
-        (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
-        (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => Some((FAILOVER.to_string(), report)),
-        (None, _) => None,
-    };
-    Ok(CampaignResult { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
-}
-
-impl Trial {
-    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or a
-    /// harmless change caused a violation.
-    pub fn error(&self) -> Option<String> {
-        let caught: Vec<&str> = self.oracles().collect();
-        if self.spec.harmless {
-            return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
-        }
-        if !self.is_exercised {
-            return Some("never exercised: the runs have the same digest as without the bug".to_string());
-        }
-        if caught.len() < self.results.len() {
-            return Some(format!("caught in {} campaigns, missed in the next", caught.len()));
-        }
-        if let Some(shrunk) = self.shrunk.as_ref().filter(|shrunk| !shrunk.reproduces_failure) {
-            return Some(format!("{} does not reproduce its expected violation", shrunk.file.display()));
-        }
-        let unexpected = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
-        unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
-    }
-
-    /// The first oracle that fired in each campaign, skipping campaigns that found nothing.
-    pub fn oracles(&self) -> impl Iterator<Item = &str> {
-        self.results.iter().filter_map(|result| result.caught.as_ref()).map(|(oracle, _)| oracle.as_str())
-    }
-
-    /// The median number of seeds per campaign.
-    pub fn median_seeds(&self) -> u64 {
-        let mut seeds: Vec<u64> = self.results.iter().map(|result| result.seeds).collect();
-        seeds.sort_unstable();
-        seeds.get(seeds.len() / 2).copied().unwrap_or(0)
-    }
-
-    /// The median duration of a campaign in seconds.
-    pub fn median_seconds(&self) -> f64 {
-        let mut seconds: Vec<f64> = self.results.iter().map(|result| result.seconds).collect();
-        seconds.sort_by(f64::total_cmp);
-        seconds.get(seconds.len() / 2).copied().unwrap_or(0.0)
-    }
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-
-    /// Builds a trial whose spec expects `oracles`. Each campaign is given as (seeds run, seconds, oracle that fired).
-    pub fn trial(name: &str, oracles: &[&str], campaigns: &[(u64, f64, Option<&str>)]) -> Trial {
-        let spec = Spec {
-            name: name.into(),
-            about: "It is wrong.".into(),
-            history: "A | family.".into(),
-            harmless: oracles.is_empty(),
-            oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
-            refinement: false,
-            seeds: 100,
-            edits: Vec::new(),
-        };
-        let result = |(seeds, seconds, oracle): &(u64, f64, Option<&str>)| CampaignResult {
-            seeds: *seeds,
-            seconds: *seconds,
-            digest: String::new(),
-            caught: oracle.map(|oracle| (oracle.to_string(), PathBuf::new())),
-        };
-        let shrunk =
-            ShrunkScenario { lines: 7, seconds: 1.5, reproduces_failure: true, file: PathBuf::from("small.ios") };
-        let shrunk = campaigns.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
-        Trial { spec, results: campaigns.iter().map(result).collect(), is_exercised: true, shrunk }
-    }
-
-    #[test]
-    fn every_campaign_must_catch_the_bug_with_an_expected_oracle() {
-        let good = trial("bug", &["commit", "floor"], &[(9, 3.0, Some("floor")), (1, 0.5, Some("commit"))]);
-        assert_eq!((good.error(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
-        let missed = trial("bug", &["commit"], &[(9, 3.0, Some("commit")), (100, 9.0, None)]);
-        assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
-        let unexercised = Trial { is_exercised: false, ..missed };
-        assert!(unexercised.error().unwrap().contains("never exercised"));
-        let wrong_oracle = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
-        assert!(wrong_oracle.error().unwrap().contains("window fires"));
-        let mut unreproduced = good.clone();
-        unreproduced.shrunk.as_mut().unwrap().reproduces_failure = false;
-        assert_eq!(unreproduced.error().unwrap(), "small.ios does not reproduce its expected violation");
-        assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).error(), None);
-        assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).error().unwrap().contains("once fires"));
-    }
+        results.into_iter().for_each(|(number, result)| finish(number, result));
+    });
 }

@@ -6,19 +6,26 @@
 //! they change the code without breaking any property. No oracle may fire for them: an oracle that fires for every
 //! change would prove nothing.
 //!
-//! One spec at a time is applied to a copy of the source tree ([`Tree`]), and the simulator is built there. The copy is
-//! kept between specs, so only changed files are compiled again. Then [`Bench`] runs three campaigns on one processor
-//! core. Each campaign starts at a different seed, and tries one seed after another until it finds the bug.
+//! The specs are applied to a copy of the source tree ([`Tree`]), and [`Bench`] builds the simulator there. Most bugs
+//! share one build ([`switches`]). Then each bug gets three campaigns on one processor core. Each campaign starts at a
+//! different seed, and tries one seed after another until it finds the bug.
 //!
 //! No bugs are planted in the simulator itself, because each oracle already has a test that makes it fire. This module
 //! does not judge runs: the simulator is built with the bug, and reports the failing runs itself.
 
 mod bench;
+mod search;
 mod spec;
+mod switches;
 mod table;
 mod tree;
 
-pub use bench::{Bench, Trial};
+pub use bench::Bench;
+pub use search::{Simulator, Trial};
 pub use spec::{Spec, load, sample};
 pub use table::{page, verdict};
 pub use tree::Tree;
+
+fn read(file: &std::path::Path) -> Result<String, String> {
+    std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
+}

@@ -1,0 +1,298 @@
+//! Searches for a planted bug with a simulator that contains it. A campaign runs a range of seeds until one fails.
+
+use super::{Spec, read, spec::FAILOVER};
+use crate::{
+    failover_command::{FIGURES_FILE, compare},
+    report::Summary,
+};
+use iosdb_sim::{
+    Oracle, Trail,
+    internals::{
+        Profile,
+        scenario::{Expect, Refinement},
+        sweep::{Shard, Sweep},
+        world::World,
+    },
+};
+use std::{
+    ffi::OsStr,
+    fs, io,
+    ops::Range,
+    path::{Path, PathBuf},
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+/// The first seed of each campaign. The median result of the campaigns is reported, so that a single lucky seed does
+/// not dominate.
+pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
+
+/// The time limit of a campaign. A bug can cause an endless loop that no oracle detects.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval at which a running campaign is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A simulator that contains one active bug.
+pub struct Simulator<'a> {
+    pub spec: &'a Spec,
+    pub(super) program: &'a Path,
+    /// The number of the bug's switch, if the program contains several bugs.
+    pub(super) switch: Option<usize>,
+    /// The directory for reports and failing scenarios.
+    pub(super) out_dir: PathBuf,
+}
+
+/// The result of one campaign.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CampaignResult {
+    /// The number of seeds that the campaign ran.
+    pub seeds: u64,
+    pub seconds: f64,
+    /// The combined digest of the runs of those seeds.
+    pub digest: String,
+    /// The first oracle that fired, and the scenario file of the failing seed; `None` if nothing was found. If only the
+    /// failover times were out of tolerance, the pair is [`FAILOVER`] and the campaign's report file.
+    pub caught: Option<(String, PathBuf)>,
+}
+
+/// The results of all campaigns for one planted bug.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Trial {
+    pub spec: Spec,
+    /// One result per campaign.
+    pub results: Vec<CampaignResult>,
+    /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
+    /// changed code, or the change has no effect.
+    pub is_exercised: bool,
+    /// The shrunk scenario of the first campaign that found the bug.
+    pub shrunk: Option<ShrunkScenario>,
+}
+
+/// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ShrunkScenario {
+    /// The number of lines in the file, without comments and blank lines.
+    pub lines: usize,
+    /// The duration of shrinking in seconds.
+    pub seconds: f64,
+    /// Whether replaying the shrunk scenario produces the expected violation.
+    pub reproduces_failure: bool,
+    pub file: PathBuf,
+}
+
+impl Simulator<'_> {
+    /// Runs the campaigns, and shrinks the first failure. Returns an error if the result is unknown, for example
+    /// because a campaign hangs.
+    pub fn trial(&self, root: &Path) -> Result<Trial, String> {
+        let spec = self.spec;
+        let mut results = Vec::new();
+        for first_seed in FIRST_SEEDS {
+            let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
+            let result = self.campaign(first_seed..first_seed + spec.seeds, Refinement::Off, figures.as_deref())?;
+            // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
+            let trial_failed = result.caught.is_some() == spec.harmless;
+            results.push(result);
+            if trial_failed {
+                break;
+            }
+        }
+        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
+        // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
+        let start = FIRST_SEEDS[results.len() - 1];
+        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
+        let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
+        let shrunk = caught.map(|(_, scenario)| self.shrink_and_replay(scenario)).transpose()?;
+        Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
+    }
+
+    /// Runs the explorations that CI runs (`sim explore --gate`). If there is a violation, returns the violated oracle
+    /// and the file with the steps that lead to the violation.
+    pub fn explore(&self) -> Result<Option<(Oracle, PathBuf)>, String> {
+        let steps = self.out_dir.with_extension("steps");
+        let output = self.run(&["explore".as_ref(), "--gate".as_ref(), "--output".as_ref(), steps.as_ref()])?;
+        match output.status.code() {
+            Some(0) => Ok(None),
+            Some(1) => {
+                let trail: Trail = read(&steps)?.parse()?;
+                let Expect::Violation(oracle) = trail.scenario.expect else {
+                    return Err("the saved steps do not expect a violation".into());
+                };
+                Ok(Some((oracle, steps)))
+            }
+            _ => Err(format!("the exploration failed: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
+        }
+    }
+
+    /// Runs one campaign with only the oracle `refinement`. Returns that oracle and the scenario file, if there is a
+    /// violation.
+    pub fn check_refinement(&self) -> Result<Option<(Oracle, PathBuf)>, String> {
+        let result = self.campaign(0..self.spec.seeds, Refinement::Only, None)?;
+        let caught = result.caught.filter(|(oracle, _)| oracle == Oracle::Refinement.name());
+        Ok(caught.map(|(_, scenario)| (Oracle::Refinement, scenario)))
+    }
+
+    /// Runs seeds on a single processor core until a seed fails. If none fails and the file `figures` is given,
+    /// compares the failover times with the reference figures in that file.
+    fn campaign(
+        &self,
+        seeds: Range<u64>,
+        refinement: Refinement,
+        figures: Option<&Path>,
+    ) -> Result<CampaignResult, String> {
+        let io_error = |error| self.cannot_run(error);
+        fs::create_dir_all(&self.out_dir).map_err(io_error)?;
+        let report = self.out_dir.join(format!("{}.json", seeds.start));
+        let mut child = self
+            .command()
+            .args(["--seeds", &format!("{seeds:?}"), "--jobs", "1", "--first", "--no-shrink", "--json"])
+            .args(["--refinement", refinement.name()])
+            .arg("--out")
+            .arg(&self.out_dir)
+            .stdout(fs::File::create(&report).map_err(io_error)?)
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(io_error)?;
+        let mut polls_left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+        while child.try_wait().map_err(io_error)?.is_none() {
+            if polls_left == 0 {
+                child.kill().and_then(|()| child.wait()).map_err(io_error)?;
+                return Err(format!("seeds {seeds:?} timed out after {TIMEOUT:?}"));
+            }
+            polls_left -= 1;
+            #[expect(clippy::disallowed_methods, reason = "this waits for another process; no run depends on it")]
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let summary: Summary = serde_json::from_str(&read(&report)?)
+            .map_err(|error| format!("seeds {seeds:?} end without a report: {error}"))?;
+        let caught = summary.violations.into_iter().next();
+        let caught = match (caught, figures) {
+            (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
+            (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => Some((FAILOVER.to_string(), report)),
+            (None, _) => None,
+        };
+        Ok(CampaignResult { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
+    }
+
+    fn shrink_and_replay(&self, scenario: &Path) -> Result<ShrunkScenario, String> {
+        let file = scenario.with_extension("small.ios");
+        #[expect(clippy::disallowed_types, reason = "this measures how long shrinking takes; no run depends on it")]
+        let began = std::time::Instant::now();
+        let shrink_output = self.run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
+        let seconds = began.elapsed().as_secs_f64();
+        if !shrink_output.status.success() {
+            let message = String::from_utf8_lossy(&shrink_output.stderr);
+            return Err(format!("cannot shrink {}: {}", scenario.display(), message.trim_end()));
+        }
+        let lines = read(&file)?.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
+        let reproduces_failure = self.run(&["replay".as_ref(), file.as_ref()])?.status.success();
+        Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
+    }
+
+    fn run(&self, arguments: &[&OsStr]) -> Result<Output, String> {
+        self.command().args(arguments).output().map_err(|error| self.cannot_run(error))
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(self.program);
+        command.envs(self.switch.map(|switch| ("IOS_MUTANT", switch.to_string())));
+        command
+    }
+
+    fn cannot_run(&self, error: io::Error) -> String {
+        format!("cannot run {}: {error}", self.program.display())
+    }
+}
+
+/// The digest of these seeds when they run in the current process, which has no planted bug.
+fn digest_without_bug(seeds: Range<u64>) -> String {
+    let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs };
+    format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
+}
+
+impl Trial {
+    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or a
+    /// harmless change caused a violation.
+    pub fn error(&self) -> Option<String> {
+        let caught: Vec<&str> = self.oracles().collect();
+        if self.spec.harmless {
+            return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
+        }
+        if !self.is_exercised {
+            return Some("never exercised: the runs have the same digest as without the bug".to_string());
+        }
+        if caught.len() < self.results.len() {
+            return Some(format!("caught in {} campaigns, missed in the next", caught.len()));
+        }
+        if let Some(shrunk) = self.shrunk.as_ref().filter(|shrunk| !shrunk.reproduces_failure) {
+            return Some(format!("{} does not reproduce its expected violation", shrunk.file.display()));
+        }
+        let unexpected = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
+        unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
+    }
+
+    /// The first oracle that fired in each campaign, skipping campaigns that found nothing.
+    pub fn oracles(&self) -> impl Iterator<Item = &str> {
+        self.results.iter().filter_map(|result| result.caught.as_ref()).map(|(oracle, _)| oracle.as_str())
+    }
+
+    /// The median number of seeds per campaign.
+    pub fn median_seeds(&self) -> u64 {
+        let mut seeds: Vec<u64> = self.results.iter().map(|result| result.seeds).collect();
+        seeds.sort_unstable();
+        seeds.get(seeds.len() / 2).copied().unwrap_or(0)
+    }
+
+    /// The median duration of a campaign in seconds.
+    pub fn median_seconds(&self) -> f64 {
+        let mut seconds: Vec<f64> = self.results.iter().map(|result| result.seconds).collect();
+        seconds.sort_by(f64::total_cmp);
+        seconds.get(seconds.len() / 2).copied().unwrap_or(0.0)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Builds a trial whose spec expects `oracles`. Each campaign is given as (seeds run, seconds, oracle that fired).
+    pub fn trial(name: &str, oracles: &[&str], campaigns: &[(u64, f64, Option<&str>)]) -> Trial {
+        let spec = Spec {
+            name: name.into(),
+            about: "It is wrong.".into(),
+            history: "A | family.".into(),
+            harmless: oracles.is_empty(),
+            oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
+            refinement: false,
+            seeds: 100,
+            edits: Vec::new(),
+        };
+        let result = |(seeds, seconds, oracle): &(u64, f64, Option<&str>)| CampaignResult {
+            seeds: *seeds,
+            seconds: *seconds,
+            digest: String::new(),
+            caught: oracle.map(|oracle| (oracle.to_string(), PathBuf::new())),
+        };
+        let shrunk =
+            ShrunkScenario { lines: 7, seconds: 1.5, reproduces_failure: true, file: PathBuf::from("small.ios") };
+        let shrunk = campaigns.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
+        Trial { spec, results: campaigns.iter().map(result).collect(), is_exercised: true, shrunk }
+    }
+
+    #[test]
+    fn every_campaign_must_catch_the_bug_with_an_expected_oracle() {
+        let good = trial("bug", &["commit", "floor"], &[(9, 3.0, Some("floor")), (1, 0.5, Some("commit"))]);
+        assert_eq!((good.error(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
+        let missed = trial("bug", &["commit"], &[(9, 3.0, Some("commit")), (100, 9.0, None)]);
+        assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
+        let unexercised = Trial { is_exercised: false, ..missed };
+        assert!(unexercised.error().unwrap().contains("never exercised"));
+        let wrong_oracle = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
+        assert!(wrong_oracle.error().unwrap().contains("window fires"));
+        let mut unreproduced = good.clone();
+        unreproduced.shrunk.as_mut().unwrap().reproduces_failure = false;
+        assert_eq!(unreproduced.error().unwrap(), "small.ios does not reproduce its expected violation");
+        assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).error(), None);
+        assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).error().unwrap().contains("once fires"));
+    }
+}
