@@ -32,8 +32,8 @@ impl<'a> Bench<'a> {
     }
 
     /// Calls `search` for each spec, with a simulator in which only that bug is active, and passes the result to
-    /// `record`. Searches that share a build run in parallel. An error with one bug does not stop the others; all errors
-    /// are returned at the end.
+    /// `record`. Searches that share a build run in parallel. Only a failure of the shared build stops all
+    /// bugs. Other errors are returned at the end.
     pub fn for_each<T: Send>(
         &self,
         specs: &[Spec],

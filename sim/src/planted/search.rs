@@ -16,21 +16,21 @@ use iosdb_sim::{
 };
 use std::{
     ffi::OsStr,
-    fs, io,
     ops::Range,
     path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
-    time::Duration,
+    process::{Command, Output},
 };
 
 /// The first seed of each campaign. The median result of the campaigns is reported, so that a single lucky seed does
 /// not dominate.
 pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
-/// The time limit of a campaign. A bug can cause an endless loop that no oracle detects.
-const TIMEOUT: Duration = Duration::from_secs(600);
-/// The interval at which a running campaign is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A bug can cause an endless loop that no oracle detects. So each run of the simulator has a limit on its processor
+/// time: this many seconds, and one more for every [`SEEDS_PER_SECOND_MIN`] seeds of a campaign.
+const TIMEOUT_SECONDS: u64 = 600;
+const SEEDS_PER_SECOND_MIN: u64 = 10;
+/// The exit code of a shell whose command has exceeded its processor time: 128 plus `SIGXCPU`.
+const EXIT_TIMEOUT: i32 = 152;
 
 /// A simulator that contains one active bug.
 pub struct Simulator<'a> {
@@ -47,11 +47,12 @@ pub struct Simulator<'a> {
 pub struct CampaignResult {
     /// The number of seeds that the campaign ran.
     pub seeds: u64,
+    /// Processor time.
     pub seconds: f64,
     /// The combined digest of the runs of those seeds.
     pub digest: String,
     /// The first oracle that fired, and the scenario file of the failing seed; `None` if nothing was found. If only the
-    /// failover times were out of tolerance, the pair is [`FAILOVER`] and the campaign's report file.
+    /// failover times were out of tolerance, the pair is [`FAILOVER`] and the file of the reference figures.
     pub caught: Option<(String, PathBuf)>,
 }
 
@@ -73,7 +74,7 @@ pub struct Trial {
 pub struct ShrunkScenario {
     /// The number of lines in the file, without comments and blank lines.
     pub lines: usize,
-    /// The duration of shrinking in seconds.
+    /// The processor time of shrinking.
     pub seconds: f64,
     /// Whether replaying the shrunk scenario produces the expected violation.
     pub reproduces_failure: bool,
@@ -109,7 +110,7 @@ impl Simulator<'_> {
     /// and the file with the steps that lead to the violation.
     pub fn explore(&self) -> Result<Option<(Oracle, PathBuf)>, String> {
         let steps = self.out_dir.with_extension("steps");
-        let output = self.run(&["explore".as_ref(), "--gate".as_ref(), "--output".as_ref(), steps.as_ref()])?;
+        let (output, _) = self.run(&["explore".as_ref(), "--gate".as_ref(), "--output".as_ref(), steps.as_ref()])?;
         match output.status.code() {
             Some(0) => Ok(None),
             Some(1) => {
@@ -139,68 +140,59 @@ impl Simulator<'_> {
         refinement: Refinement,
         figures: Option<&Path>,
     ) -> Result<CampaignResult, String> {
-        let io_error = |error| self.cannot_run(error);
-        fs::create_dir_all(&self.out_dir).map_err(io_error)?;
-        let report = self.out_dir.join(format!("{}.json", seeds.start));
-        let mut child = self
-            .command()
-            .args(["--seeds", &format!("{seeds:?}"), "--jobs", "1", "--first", "--no-shrink", "--json"])
-            .args(["--refinement", refinement.name()])
-            .arg("--out")
-            .arg(&self.out_dir)
-            .stdout(fs::File::create(&report).map_err(io_error)?)
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(io_error)?;
-        let mut polls_left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
-        while child.try_wait().map_err(io_error)?.is_none() {
-            if polls_left == 0 {
-                child.kill().and_then(|()| child.wait()).map_err(io_error)?;
-                return Err(format!("seeds {seeds:?} timed out after {TIMEOUT:?}"));
-            }
-            polls_left -= 1;
-            #[expect(clippy::disallowed_methods, reason = "this waits for another process; no run depends on it")]
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        let summary: Summary = serde_json::from_str(&read(&report)?)
-            .map_err(|error| format!("seeds {seeds:?} end without a report: {error}"))?;
-        let caught = summary.violations.into_iter().next();
-        let caught = match (caught, figures) {
+        let (range, name) = (format!("{seeds:?}"), refinement.name());
+        let options =
+            ["--seeds", &range, "--refinement", name, "--jobs=1", "--first", "--no-shrink", "--json", "--out"];
+        let (output, seconds) = self.run(&[&options.map(OsStr::new)[..], &[self.out_dir.as_ref()]].concat())?;
+        let summary: Summary = serde_json::from_slice(&output.stdout)
+            .map_err(|error| format!("seeds {range} end without a report: {error}"))?;
+        let caught = match (summary.violations.into_iter().next(), figures) {
             (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
-            (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => Some((FAILOVER.to_string(), report)),
+            (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => {
+                Some((FAILOVER.to_string(), figures.to_owned()))
+            }
             (None, _) => None,
         };
-        Ok(CampaignResult { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
+        Ok(CampaignResult { seeds: summary.clusters, seconds, digest: summary.digest, caught })
     }
 
     fn shrink_and_replay(&self, scenario: &Path) -> Result<ShrunkScenario, String> {
         let file = scenario.with_extension("small.ios");
-        #[expect(clippy::disallowed_types, reason = "this measures how long shrinking takes; no run depends on it")]
-        let began = std::time::Instant::now();
-        let shrink_output = self.run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
-        let seconds = began.elapsed().as_secs_f64();
+        let (shrink_output, seconds) =
+            self.run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
         if !shrink_output.status.success() {
             let message = String::from_utf8_lossy(&shrink_output.stderr);
             return Err(format!("cannot shrink {}: {}", scenario.display(), message.trim_end()));
         }
         let lines = read(&file)?.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
-        let reproduces_failure = self.run(&["replay".as_ref(), file.as_ref()])?.status.success();
+        let reproduces_failure = self.run(&["replay".as_ref(), file.as_ref()])?.0.status.success();
         Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
     }
 
-    fn run(&self, arguments: &[&OsStr]) -> Result<Output, String> {
-        self.command().args(arguments).output().map_err(|error| self.cannot_run(error))
-    }
-
-    fn command(&self) -> Command {
-        let mut command = Command::new(self.program);
+    /// Runs the simulator, and returns its output and the seconds of processor time that it took. Unlike wall time,
+    /// they do not depend on other work on the machine.
+    fn run(&self, arguments: &[&OsStr]) -> Result<(Output, f64), String> {
+        let limit = TIMEOUT_SECONDS + self.spec.seeds / SEEDS_PER_SECOND_MIN;
+        let script = format!(r#"ulimit -c 0; ulimit -S -t {limit}; "$0" "$@"; code=$?; times >&2; exit $code"#);
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).arg(self.program).args(arguments);
         command.envs(self.switch.map(|switch| ("IOS_MUTANT", switch.to_string())));
-        command
+        let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
+        if output.status.code() == Some(EXIT_TIMEOUT) {
+            return Err(format!("{arguments:?} timed out after {limit} s of processor time"));
+        }
+        let seconds = seconds_of_children(&String::from_utf8_lossy(&output.stderr));
+        Ok((output, seconds.ok_or("the shell reported no processor time")?))
     }
+}
 
-    fn cannot_run(&self, error: io::Error) -> String {
-        format!("cannot run {}: {error}", self.program.display())
-    }
+/// Parses the last line of the shell's `times`: the user and system time of its children, such as `1m2.5s 0m0.1s`.
+fn seconds_of_children(times: &str) -> Option<f64> {
+    let parse = |time: &str| {
+        let (minutes, seconds) = time.strip_suffix('s')?.split_once('m')?;
+        Some(60.0 * minutes.parse::<f64>().ok()? + seconds.replace(',', ".").parse::<f64>().ok()?)
+    };
+    times.lines().last()?.split(' ').map(parse).sum()
 }
 
 /// The digest of these seeds when they run in the current process, which has no planted bug.
@@ -243,7 +235,7 @@ impl Trial {
         seeds.get(seeds.len() / 2).copied().unwrap_or(0)
     }
 
-    /// The median duration of a campaign in seconds.
+    /// The median processor time of a campaign in seconds.
     pub fn median_seconds(&self) -> f64 {
         let mut seconds: Vec<f64> = self.results.iter().map(|result| result.seconds).collect();
         seconds.sort_by(f64::total_cmp);
@@ -277,6 +269,18 @@ pub(super) mod tests {
             ShrunkScenario { lines: 7, seconds: 1.5, reproduces_failure: true, file: PathBuf::from("small.ios") };
         let shrunk = campaigns.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
         Trial { spec, results: campaigns.iter().map(result).collect(), is_exercised: true, shrunk }
+    }
+
+    #[test]
+    fn run_reports_exit_code_switch_and_processor_time() {
+        let spec = trial("bug", &[], &[]).spec;
+        let shell = Simulator { spec: &spec, program: Path::new("sh"), switch: Some(7), out_dir: PathBuf::new() };
+        let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
+        let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"7\n610\n"[..]));
+        assert!(seconds < 1.0);
+        assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of processor time"));
+        assert_eq!(seconds_of_children("0m9.0s 0m9.0s\n1m2.5s 0m0,25s\n"), Some(62.75));
     }
 
     #[test]

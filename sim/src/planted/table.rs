@@ -15,9 +15,9 @@ given names of bugs, it updates only the rows of those bugs.
 
 Each bug is a file in `sim/planted/`. The simulator is built with the bugs, in a copy of the source tree.
 Each bug gets three campaigns on one core. Each campaign starts at a different seed, and tries seeds until one fails.
-*Seeds* and *seconds* are the medians of the three campaigns; the build time is not included. *Caught by* lists the
-oracles that fired first. The first failing scenario is then shrunk, and the same oracle must still fire. *Lines* is the
-number of directives in the shrunk scenario, and *to shrink* is the number of seconds that shrinking took.
+*Seeds* and *seconds* of processor time are the medians of the three campaigns. *Caught by* lists the oracles that fired
+first. The first failing scenario is then shrunk, and the same oracle must still fire. *Lines* is the number of
+directives in the shrunk scenario, and *to shrink* is the processor time of shrinking, in seconds.
 `sim/src/planted/mod.rs` has the details.
 ";
 
