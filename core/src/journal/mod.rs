@@ -80,7 +80,7 @@
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
-//! - An old copy of the whole directory.
+//! - An old copy of the whole directory, or an earlier state of the segment that the last incarnation wrote last.
 //! - The loss of both the slots and the data of the newest records, so that zeros or an older segment's content remain.
 //! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
@@ -404,9 +404,8 @@ impl Journal {
         let stored_seal = identity.stored.snapshot;
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
         let mut fold = Fold::new(stored_seal.map_or(Index::ZERO, |seal| seal.index), replay);
-        let nonce = identity.stored.identity.nonce;
         let (oldest, newest) = (identity.stored.oldest_segment, identity.stored.newest_segment);
-        let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
+        let tail = recovery::read_log(disk, &files, &identity.stored.identity, (oldest, newest), &mut fold)?;
         let opened = &mut identity.stored.identity;
         // A record may have a view of a later epoch than the identity's epoch, if the node crashed while entering that
         // epoch. Nothing was promised in that epoch yet.

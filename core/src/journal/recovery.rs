@@ -12,7 +12,7 @@
 //! stores the range of records in its seal. These ranges make the distinction exact (H8).
 
 use super::{
-    JournalError,
+    Identity, JournalError,
     block::{BLOCK_BYTES, Block},
     fold::Fold,
     image::Image,
@@ -93,7 +93,7 @@ pub(super) struct Tail {
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
-    nonce: DiskNonce,
+    identity: &Identity,
     (oldest, newest): (u64, u64),
     fold: &mut Fold<'_>,
 ) -> Result<Tail, JournalError> {
@@ -102,8 +102,11 @@ pub(super) fn read_log(
     // Each header is read once, because a second read might return a different result.
     let (segments, mut readable) = (segments(files, oldest, newest), BTreeMap::new());
     for segment in &segments {
-        readable.extend(open_segment(disk, files, nonce, *segment)?.map(|opened| (*segment, opened)));
+        readable.extend(open_segment(disk, files, identity.nonce, *segment)?.map(|opened| (*segment, opened)));
     }
+    // Each incarnation creates the segments that it lists. An older file under the newest number is an unused spare
+    // that has come back in place of its replacement. The replacement is missing, with everything it acknowledged.
+    readable.retain(|segment, opened| *segment < newest || opened.header.incarnation >= identity.incarnation);
     let (mut record_count, mut previous_end) = (None, None);
     for segment in segments {
         let following = |distance| readable.get(&segment.checked_add(distance)?);

@@ -397,6 +397,26 @@ fn a_missing_segment_is_a_loss_at_every_opening() {
     }
 }
 
+/// The spare segment is away for one start, so the next incarnation creates and fills a new file of that name. Then the
+/// empty spare returns.
+#[test]
+fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
+    let options = options(4, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
+    harness.run_until_idle();
+    let spare = harness.disk.files.remove(&FileId::Segment(2)).expect("the next segment is prepared");
+    harness = harness.reopen(&options);
+    harness.append_in_rounds([accepted(1, 4)]);
+    harness.run_until_idle();
+    assert!(!harness.recovered.loss && harness.journal.identity.stored.newest_segment == 2);
+    harness.disk.files.insert(FileId::Segment(2), spare);
+    for _ in 0..3 {
+        harness = harness.reopen(&options);
+        assert!(harness.recovered.loss && harness.recovered.entries.iter().all(|entry| !entry.certain));
+    }
+}
+
 /// An eager seal writes a record's id slot before the record is acknowledged. Here the record is overwritten with zeros
 /// right after the acknowledgement, and then the power fails.
 #[test]
