@@ -22,9 +22,9 @@
 //! # When acknowledged writes can be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
 //! certainty. An operator may declare that the missing disks are lost. The missing disks then count as disks that hold
-//! nothing ([`Recovery::declare_lost`]), and execution stops at the first index whose batch is missing or might be
-//! outdated. So the result is a state that the cluster has been in, or was about to reach, but the latest acknowledged
-//! writes might be missing.
+//! nothing ([`Recovery::declare_lost`]), and a damaged disk counts as if it had never held the records that it cannot
+//! identify. Execution stops at the first index whose batch is missing or might be outdated. So the result is a state
+//! that the cluster has been in, or was about to reach, but the latest acknowledged writes might be missing.
 
 use crate::{
     Node, NodeConfig, OpenError,
@@ -146,7 +146,8 @@ pub struct Recovery<S> {
     voters: BTreeMap<NodeId, Answer>,
     /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
     epoch: Option<Epoch>,
-    declared_lost: NodeSet,
+    /// `Some` once a loss is accepted, even if no disk is missing.
+    declared_lost: Option<NodeSet>,
     unsealed: NodeSet,
     /// Initially the snapshot with the highest index, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
@@ -163,7 +164,7 @@ impl<S: Service> Default for Recovery<S> {
             disks: BTreeMap::new(),
             voters: BTreeMap::new(),
             epoch: None,
-            declared_lost: NodeSet::EMPTY,
+            declared_lost: None,
             unsealed: NodeSet::EMPTY,
             state: None,
             end: Index::ZERO,
@@ -218,7 +219,7 @@ impl<S: Service> Recovery<S> {
                 let is_certain = || {
                     holds_without_conflict(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index)
                 };
-                if !self.declared_lost.is_empty() && !is_certain() {
+                if self.declared_lost.is_some() && !is_certain() {
                     return None;
                 }
                 batch
@@ -237,10 +238,13 @@ impl<S: Service> Recovery<S> {
             return;
         }
         let disks = if disks.is_empty() { initial_disks } else { disks };
-        let answer = |(node, disk): (&NodeId, &DiskNonce)| match self.disks.get(disk) {
-            Some(answer) => Some((*node, answer.clone())),
-            None if self.declared_lost.contains(*node) => Some((*node, Answer { complete: true, ..Answer::default() })),
-            None => None,
+        let answer = |(node, disk): (&NodeId, &DiskNonce)| {
+            let is_declared_lost = self.declared_lost.is_some_and(|lost| lost.contains(*node));
+            let empty = || is_declared_lost.then(|| Answer { complete: true, ..Answer::default() });
+            let mut answer = self.disks.get(disk).cloned().or_else(empty)?;
+            // Otherwise a damaged disk would block a decision that is possible without that disk.
+            answer.loss &= self.declared_lost.is_none();
+            Some((*node, answer))
         };
         self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();
     }
@@ -251,7 +255,7 @@ impl<S: Service> Recovery<S> {
         let Some((machine, _)) = &self.state else { return false };
         let has_no_later_entries =
             self.quorums().is_some_and(|quorums| rules_out_later_entries(quorums, REQUIRED_REPORTS, &self.voters));
-        machine.applied().next() >= self.end && self.declared_lost.is_empty() && has_no_later_entries
+        machine.applied().next() >= self.end && self.declared_lost.is_none() && has_no_later_entries
     }
 
     /// The members that vote on the next index, and whose disks have been neither added nor declared lost.
@@ -260,9 +264,10 @@ impl<S: Service> Recovery<S> {
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(accounted_for))
     }
 
-    /// Declares the missing disks of these members lost: from now on they count as empty disks.
+    /// Accepts the loss of acknowledged writes. From now on, the missing disks of these members count as empty disks,
+    /// and records that a damaged disk cannot identify count as never written.
     pub fn declare_lost(&mut self, members: NodeSet) {
-        self.declared_lost = self.declared_lost.union(members);
+        self.declared_lost = Some(self.declared_lost.unwrap_or(NodeSet::EMPTY).union(members));
         self.epoch = None;
     }
 

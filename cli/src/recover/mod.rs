@@ -188,8 +188,10 @@ impl Disks {
             "" => "these disks are damaged".to_owned(),
             missing => format!("the disks of {missing} were not given"),
         };
-        let lost_writes =
-            self.last_written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
+        let lost_writes = self
+            .last_written
+            .map(|at| format!(". Later writes may be lost, and those after {} certainly are", utc(at)))
+            .unwrap_or_default();
         format!(
             "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
              index {certain_index} is certain{lost_writes}"

@@ -26,10 +26,11 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 }
 
 /// Rebuilds the state from the disks of the nodes named in `words`. `lost=n1` declares that the disk of n1 is lost.
+/// `accept-loss` accepts a loss although no disk is missing.
 pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let mut recovery = Recovery::default();
     let mut lost = NodeSet::EMPTY;
-    for word in words {
+    for word in words.iter().filter(|word| **word != "accept-loss") {
         if let Some(node) = word.strip_prefix("lost=") {
             lost.insert(parse_node(node)?);
             continue;
@@ -44,7 +45,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     }
     execute_and_show(cluster, &mut recovery);
     let missing = recovery.missing();
-    if !lost.is_empty() {
+    if !lost.is_empty() || words.contains(&"accept-loss") {
         recovery.declare_lost(lost);
         cluster.show(format!("without {lost}:"));
         execute_and_show(cluster, &mut recovery);

@@ -189,12 +189,8 @@ impl World {
 
     /// Declares all missing disks lost, as `--accept-loss` does. The result may have batches that were never chosen.
     fn accept_loss(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
-        let missing = recovery.missing();
-        if missing.is_empty() {
-            return Ok(());
-        }
         self.outcome.marks.insert(Mark::RebuiltWithLoss);
-        recovery.declare_lost(missing);
+        recovery.declare_lost(recovery.missing());
         while let Some((index, digest)) = recovery.execute_next() {
             audit::require(self.ghost().was_proposed(index, digest), "a recovery with loss continues after a gap")?;
         }
