@@ -106,6 +106,11 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
+    if subject.status.leader.is_none() {
+        return "keep its directory: the repair needs a leader. If all members run and still elect none, too many disks \
+                have lost records; then rebuild the cluster from the disks, see `ios recover --help`"
+            .into();
+    }
     format!(
         "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
          disk; {}",

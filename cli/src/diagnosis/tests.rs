@@ -68,6 +68,13 @@ fn every_current_problem_comes_with_advice() {
 }
 
 #[test]
+fn lost_records_without_a_leader_point_to_recovery_and_not_to_replacement() {
+    let findings = findings_after_change(|report| (report.status.log_incomplete, report.status.leader) = (true, None));
+    let mentions = |command| findings.iter().any(|(_, text)| text.contains(command));
+    assert!(mentions("ios recover") && !mentions("--replace"), "{findings:?}");
+}
+
+#[test]
 fn learner_is_not_reported_as_a_partition() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
     let findings = findings_for(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
