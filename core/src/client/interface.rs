@@ -201,6 +201,10 @@ impl fmt::Display for WhyNotDone {
             }
             WhyNotDone::Refused(refusal) => refusal.fmt(f),
             WhyNotDone::Deadline { last: None } => f.write_str("no member answered in time"),
+            // The text of this refusal says that the outcome is unknown, which is true only of a write.
+            WhyNotDone::Deadline { last: Some(Refusal::Deposed { .. }) } => {
+                f.write_str("no member accepted it in time; the leader stepped down")
+            }
             WhyNotDone::Deadline { last: Some(refusal) } => {
                 write!(f, "no member accepted it in time; last refusal: {refusal}")
             }
