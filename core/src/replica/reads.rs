@@ -226,6 +226,9 @@ impl Replica {
         if is_stalled && leader.is_window_open && !is_alone && leader.window.last() <= self.log.commit_index() {
             leader.fill_until(Some(leader.window.next()));
         }
+        // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
+        // until it has applied an entry.
+        leader.fill_until((!self.links.learner_ids().is_empty()).then_some(Index(1)));
         let Role::Leader(leader) = &self.role else { return };
         if !self.has_followers(leader, turn.now) {
             return self.become_follower(turn, StepDown::NoQuorum);

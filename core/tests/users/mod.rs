@@ -60,6 +60,17 @@ impl World {
         world
     }
 
+    /// Restarts a member with a new disk, which makes it a learner.
+    fn replace_disk(&mut self, new: NodeId) {
+        self.cluster.stop(new);
+        self.cluster.run_for(Span::secs(1));
+        let bootstrapped = self.cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
+        let disk = journal::format_to_join(new, 99, &self.cluster.configuration, bootstrapped).unwrap();
+        self.cluster.replace_disk(new, disk);
+        self.cluster.start(new).unwrap();
+        self.cluster.settle();
+    }
+
     fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Refusal> {
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
@@ -190,13 +201,7 @@ fn follower_does_not_forward_unauthenticated_requests() {
 #[test]
 fn a_new_disk_serves_no_data_until_it_knows_the_users() {
     let (mut world, new) = (World::new(), NodeId(2));
-    world.cluster.stop(new);
-    world.cluster.run_for(Span::secs(1));
-    let bootstrapped = world.cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
-    let disk = journal::format_to_join(new, 99, &world.cluster.configuration, bootstrapped).unwrap();
-    world.cluster.replace_disk(new, disk);
-    world.cluster.start(new).unwrap();
-    world.cluster.settle();
+    world.replace_disk(new);
     world.cluster.cuts.extend([(new, N0), (new, NodeId(1))]);
     let requests = [
         Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() },
@@ -210,6 +215,20 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
             .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(refusal.clone()), "{body:?}"));
         world.cluster.cuts.clear();
     }
+}
+
+#[test]
+fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
+    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let (configuration, new) = (Configuration::new(draft).unwrap(), NodeId(2));
+    let mut cluster = RamCluster::formatted(configuration, Options::default(), Store::default(), Snapshots::default());
+    cluster.start_all();
+    assert!(cluster.elect(N0));
+    let mut world = World { cluster, sequence: 0 };
+    world.replace_disk(new);
+    world.cluster.run_for(Span::secs(3));
+    let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
+    world.ask(new, "eve", read).unwrap();
 }
 
 #[test]

@@ -24,6 +24,7 @@ use iosdb_core::{
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Write,
+    sync::Arc,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -49,7 +50,7 @@ pub enum Event {
     ReceiveLate { from: NodeId, message: PeerMessage },
     /// The election timer fires, and the pre-vote succeeds for this view.
     Campaign { view: View },
-    /// A client sends a write, or an operator asks for the [`Replacement`].
+    /// A client sends a write.
     Request,
     /// A client sends a linearizable read.
     Read {
@@ -104,10 +105,10 @@ pub struct Environment {
     pub program: Program,
     /// The quorum system of each epoch.
     pub quorums: Vec<QuorumSystem>,
-    pub replacement: Option<Replacement>,
 }
 
-/// The membership change that an operator requests from n0. It takes the place of a client's write at index 1.
+/// The membership change that an operator requests from n0, for index 1. The request arrives as soon as n0 accepts
+/// requests: a leader with a learner would otherwise fill index 1 with a no-op.
 #[derive(Clone, Debug)]
 pub struct Replacement {
     pub change: Change,
@@ -139,6 +140,8 @@ pub struct ExploredMember {
     pre_vote: Option<View>,
     /// Whether clients send reads in this search. If so, heartbeat rounds and their answers are explored.
     pub has_readers: bool,
+    /// The change that an operator requests from this member.
+    pub replacement: Option<Arc<Replacement>>,
     /// The unanswered reads by their tags, each with the index that it must see.
     pending_reads: BTreeMap<u64, Index>,
     pub finding: Option<Finding>,
@@ -170,6 +173,7 @@ impl ExploredMember {
             candidate_view: View::ZERO,
             pre_vote: None,
             has_readers: false,
+            replacement: None,
             pending_reads: BTreeMap::new(),
             finding: None,
             trace: None,
@@ -233,6 +237,7 @@ impl ExploredMember {
     pub fn feed(&mut self, input: Input, sent: &mut Vec<Sent>) {
         let (mut out, mut applied) = (Vec::new(), self.applied());
         self.node.step(self.now, input, &mut out);
+        let has_opened_window = out.iter().any(|output| matches!(output, Output::Note(Note::WindowOpened { .. })));
         for output in out {
             match output {
                 Output::Send { to, message } => {
@@ -257,6 +262,16 @@ impl ExploredMember {
                 Output::Close { .. } | Output::Stopped => {}
             }
         }
+        if has_opened_window && self.last_index() == Index::ZERO {
+            self.request_replacement(sent);
+        }
+    }
+
+    fn request_replacement(&mut self, sent: &mut Vec<Sent>) {
+        let Some(Replacement { change, report: (from, status) }) = self.replacement.as_deref().cloned() else { return };
+        self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(status)) }, sent);
+        let request = ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true });
+        self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
     }
 
     /// Checks the answer to a read. When the member evaluated the read, it had executed the log up to `applied`.
@@ -456,15 +471,7 @@ impl ExploredMember {
     }
 
     fn request(&mut self, env: &Environment, sent: &mut Vec<Sent>) {
-        let index = self.last_index().next();
-        let requests = match env.replacement.clone() {
-            Some(Replacement { change, report: (from, status) }) if (self.id, index) == (NodeId(0), Index(1)) => {
-                self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(status)) }, sent);
-                Vec::from([ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true })])
-            }
-            _ => env.program.requests(index),
-        };
-        for request in requests {
+        for request in env.program.requests(self.last_index().next()) {
             self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
         }
     }
@@ -567,6 +574,7 @@ impl ExploredMember {
             member.report_violation(Oracle::Promise, text);
         }
         (member.crash_free, member.has_readers) = (is_last_crash, self.has_readers);
+        member.replacement = self.replacement.clone();
         if self.trace.is_some() {
             member.trace =
                 Some(Vec::from([TraceEvent::Started { node: self.id, incarnation: member.incarnation_number() }]));

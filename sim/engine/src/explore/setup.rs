@@ -112,12 +112,12 @@ impl Setup {
         }
         handshake.deliver_all();
         let mut quorums = Vec::from([configuration.quorums().clone()]);
-        let mut replacement = None;
         if let Some(spare) = spares.first() {
             handshake.join(spare, &self.program)?;
-            let requested = replacement.insert(Replacement::with_spare(spare.node, &configuration));
+            let requested = Replacement::with_spare(spare.node, &configuration);
             let changed = configuration.with_change(&requested.change).map_err(|error| error.to_string())?;
             quorums.push(changed.quorums().clone());
+            handshake.members[0].replacement = Some(requested.into());
         }
         let Handshake { mut members, hellos, .. } = handshake;
         if self.crashes == 0 {
@@ -126,7 +126,7 @@ impl Setup {
         members.iter_mut().for_each(|member| member.has_readers = self.reads > 0);
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
         let (hellos, program) = (hellos.ok_or("the cluster was not bootstrapped")?, self.program.clone());
-        Ok(InitialCluster { members, env: Environment { configs, hellos, program, quorums, replacement } })
+        Ok(InitialCluster { members, env: Environment { configs, hellos, program, quorums } })
     }
 
     fn check(&self) -> Result<(), String> {
