@@ -296,12 +296,14 @@ impl<S: Service> Recovery<S> {
 }
 
 /// Whether `answers` hold, at a later index, a batch that was accepted in a higher view than every batch at `index`.
-/// The leader of that higher view might have decided on a different batch at `index`.
+/// The leader of that higher view might have decided on a different batch at `index`. A committed batch that was
+/// fetched has no recorded view, so its view might be higher too.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let highest_view_at_index = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
-    let later_entries = answers.values().flat_map(|answer| answer.entries.range(index.next()..));
-    later_entries.map(|(_, entry)| view(entry)).max() > highest_view_at_index
+    let mut later_entries = answers.values().flat_map(|answer| answer.entries.range(index.next()..));
+    later_entries
+        .any(|(_, entry)| Some(view(entry)) > highest_view_at_index || entry.committed && view(entry) == View::ZERO)
 }
 
 /// Whether some disk holds the batch with `digest` at `index`, and no disk has a record of a different batch at
@@ -311,4 +313,25 @@ fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, dige
     let has_batch =
         entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, batch)| batch.digest() == digest));
     has_batch && !entries.iter().any(|entry| entry.unknown.is_some_and(|unknown| unknown.digest != digest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::Batch;
+
+    #[test]
+    fn a_later_batch_of_a_higher_or_unknown_view_supersedes_an_acceptance() {
+        let view = |round| View { round, node: NodeId(0) };
+        let entry = |index, view, committed| {
+            let (index, accepted) = (Index(index), Some((view, Batch::noop())));
+            (index, PromiseEntry { index, accepted, omitted: None, committed, unknown: None, certain: true })
+        };
+        let supersedes = |later_view, committed| {
+            let entries = [entry(1, view(1), false), entry(2, later_view, committed)].into();
+            is_superseded(&[(NodeId(0), Answer { entries, ..Answer::default() })].into(), Index(1))
+        };
+        assert!(supersedes(view(2), false) && supersedes(View::ZERO, true));
+        assert!(!supersedes(view(1), false) && !supersedes(view(1), true));
+    }
 }
