@@ -32,7 +32,8 @@ import (
 const RequestWaitTimeout = 4 * time.Second
 const tickDuration = 10 * time.Millisecond
 
-var electionTicks = 10
+// The default `election_timeout` of Ios. Tests wait a multiple of it for a leader to step down.
+var electionTicks = 50
 var defaultTokenJWT = "simple"
 
 type ClusterConfig struct {
