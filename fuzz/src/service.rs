@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Index, Revision, Time,
+    Index, NEWEST_LEVEL, Revision, Time,
     service::{Access, ApplyContext, RequestError, Service},
 };
-use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, text};
+use iosdb_store::{ExecutionError, Keys, List, Operation, Range, Reply, Store, Transaction, text};
 use std::str::from_utf8;
 
 /// Tests the same bytes as a request, as a command line and as a reply.
@@ -38,7 +38,13 @@ fn check_request(bytes: &[u8]) {
     } else if before.check(Access::Read, bytes).is_ok() {
         assert!(before.check(Access::Write, bytes).is_ok(), "a valid read is also valid as a write");
         assert!(!changed, "a read changed something");
-        assert_eq!(query_reply, reply);
+        // The backup stream differs between members, so a read of it is refused when it is executed as a write.
+        let reads_stream = List::new(bytes).items().any(|operation| matches!(operation, Operation::Backup(_)));
+        if reads_stream {
+            assert_eq!(Reply::decode(&reply).ok(), Some(Reply::Refused(ExecutionError::Malformed)));
+        } else {
+            assert_eq!(query_reply, reply);
+        }
     }
 }
 
@@ -67,6 +73,8 @@ fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
 
 fn sample_store() -> Store {
     let mut store = Store::default();
+    // At a lower level, the newer operations are refused as writes, because older members could not execute them.
+    store.set_level(NEWEST_LEVEL);
     for (key, value) in [("A", "1"), ("B", ""), ("key", "value")] {
         let request = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]);
         store.apply(
