@@ -19,8 +19,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a directory with this mode, to which the umask applies. The directory must be new, and its parent must
-/// exist.
+/// Creates a directory with this mode, less the umask. Fails if it exists, or if its parent is missing.
 pub fn create_new_directory(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().mode(mode).create(path)?;
     sync_parent(path)

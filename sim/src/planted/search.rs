@@ -38,7 +38,7 @@ pub struct Simulator<'a> {
     pub(super) program: &'a Path,
     /// The number of the bug's switch, if the program contains several bugs.
     pub(super) switch: Option<usize>,
-    /// The directory for reports and failing scenarios.
+    /// The directory for the failing scenarios of this bug.
     pub(super) out_dir: PathBuf,
 }
 
@@ -47,7 +47,7 @@ pub struct Simulator<'a> {
 pub struct CampaignResult {
     /// The number of seeds that the campaign ran.
     pub seeds: u64,
-    /// Processor time.
+    /// The user and system time of the campaign, without the build.
     pub seconds: f64,
     /// The combined digest of the runs of those seeds.
     pub digest: String,
