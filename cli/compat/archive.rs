@@ -257,6 +257,8 @@ fn play_disaster(options: &str) -> Span {
     archive.catch_up(&cluster);
     moments.extend(load.moments(&cluster));
     archive.catch_up(&cluster);
+    // `check_errors` removes the segment of the last moment. That leaves a gap only if another segment follows.
+    archive.catch_up(&cluster);
 
     // Everything but S3 is destroyed, in the middle of the load.
     thread::sleep(Duration::from_millis(1500));
