@@ -216,10 +216,7 @@ impl<S: Service> Recovery<S> {
                 let batch = decide(index, quorums, REQUIRED_REPORTS, self.known_commit_index, &self.voters, None)
                     .batch()?
                     .clone();
-                let is_certain = || {
-                    holds_without_conflict(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index)
-                };
-                if self.declared_lost.is_some() && !is_certain() {
+                if self.declared_lost.is_some() && !is_uncontested(&self.disks, index, batch.digest()) {
                     return None;
                 }
                 batch
@@ -295,43 +292,71 @@ impl<S: Service> Recovery<S> {
     }
 }
 
-/// Whether `answers` hold, at a later index, a batch that was accepted in a higher view than every batch at `index`.
-/// The leader of that higher view might have decided on a different batch at `index`. A committed batch that was
-/// fetched has no recorded view, so its view might be higher too.
-fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
-    let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
-    let highest_view_at_index = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
-    let mut later_entries = answers.values().flat_map(|answer| answer.entries.range(index.next()..));
-    later_entries
-        .any(|(_, entry)| Some(view(entry)) > highest_view_at_index || entry.committed && view(entry) == View::ZERO)
-}
-
-/// Whether some disk holds the batch with `digest` at `index`, and no disk has a record of a different batch at
-/// `index` whose payload is lost.
-fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
-    let entries: Vec<_> = answers.values().filter_map(|answer| answer.entries.get(&index)).collect();
-    let has_batch =
-        entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, batch)| batch.digest() == digest));
-    has_batch && !entries.iter().any(|entry| entry.unknown.is_some_and(|unknown| unknown.digest != digest))
+/// Whether some disk holds the batch with `digest` at `index`, and no disk suggests that another batch has replaced it.
+/// Disks without a vote count too, because their committed batches are executed.
+///
+/// The batch is contested by a record of a different batch at `index` whose payload is lost. It is also contested by a
+/// batch of a higher view at this or a later index, because the leader of that view might have decided otherwise. A
+/// committed batch that was fetched has no recorded view, so its view might be higher. A damaged record of the
+/// committed batch settles the question.
+fn is_uncontested(disks: &BTreeMap<DiskNonce, Answer>, index: Index, digest: Digest) -> bool {
+    let entries_at_index = || disks.values().filter_map(|answer| answer.entries.get(&index));
+    let acceptances = entries_at_index().filter_map(|entry| entry.accepted.as_ref());
+    let Some(view) = acceptances.filter(|(_, batch)| batch.digest() == digest).map(|(view, _)| *view).max() else {
+        return false;
+    };
+    let damaged_records = || entries_at_index().filter_map(|entry| entry.unknown);
+    if let Some(committed) = damaged_records().find(|record| record.committed) {
+        return committed.digest == digest;
+    }
+    let may_be_newer = |entry: &PromiseEntry| {
+        let other_view = entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
+        other_view > view || entry.committed && other_view == View::ZERO
+    };
+    damaged_records().all(|record| record.digest == digest)
+        && !disks.values().flat_map(|answer| answer.entries.range(index..)).any(|(_, entry)| may_be_newer(entry))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::Batch;
+    use crate::{batch::Batch, message::Unknown};
+
+    fn view(round: u64) -> View {
+        View { round, node: NodeId(0) }
+    }
+
+    fn entry(index: u64, view: View, committed: bool) -> PromiseEntry {
+        let (index, accepted) = (Index(index), Some((view, Batch::noop())));
+        PromiseEntry { index, accepted, omitted: None, committed, unknown: None, certain: true }
+    }
+
+    /// Whether `others`, on a second disk, contest a batch that was accepted at index 1 in view 1.
+    fn contests(others: &[PromiseEntry]) -> bool {
+        let answer = |entries: &[PromiseEntry]| Answer {
+            entries: entries.iter().map(|entry| (entry.index, entry.clone())).collect(),
+            ..Answer::default()
+        };
+        let disks = [(DiskNonce(1), answer(&[entry(1, view(1), false)])), (DiskNonce(2), answer(others))];
+        !is_uncontested(&disks.into(), Index(1), Batch::noop().digest())
+    }
 
     #[test]
-    fn a_later_batch_of_a_higher_or_unknown_view_supersedes_an_acceptance() {
-        let view = |round| View { round, node: NodeId(0) };
-        let entry = |index, view, committed| {
-            let (index, accepted) = (Index(index), Some((view, Batch::noop())));
-            (index, PromiseEntry { index, accepted, omitted: None, committed, unknown: None, certain: true })
+    fn a_later_batch_of_a_higher_or_unknown_view_contests_an_acceptance() {
+        assert!(contests(&[entry(2, view(2), false)]) && contests(&[entry(2, View::ZERO, true)]));
+        assert!(!contests(&[entry(2, view(1), false)]) && !contests(&[entry(2, view(1), true)]));
+        assert!(!contests(&[entry(1, view(2), false)]), "the same batch, accepted again");
+    }
+
+    #[test]
+    fn a_damaged_record_contests_or_confirms_an_acceptance() {
+        let damaged = |digest, committed| {
+            let unknown = Some(Unknown { view: View::ZERO, digest, committed });
+            PromiseEntry { accepted: None, unknown, ..entry(1, View::ZERO, false) }
         };
-        let supersedes = |later_view, committed| {
-            let entries = [entry(1, view(1), false), entry(2, later_view, committed)].into();
-            is_superseded(&[(NodeId(0), Answer { entries, ..Answer::default() })].into(), Index(1))
-        };
-        assert!(supersedes(view(2), false) && supersedes(View::ZERO, true));
-        assert!(!supersedes(view(1), false) && !supersedes(view(1), true));
+        let (same, other, fetched) = (Batch::noop().digest(), Digest(7), || entry(2, View::ZERO, true));
+        assert!(contests(&[damaged(other, false)]) && contests(&[damaged(other, true)]));
+        assert!(!contests(&[damaged(same, false)]) && contests(&[damaged(same, false), fetched()]));
+        assert!(!contests(&[damaged(same, true), fetched()]));
     }
 }
