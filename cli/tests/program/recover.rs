@@ -100,6 +100,29 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
 }
 
 #[test]
+fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(0);
+    let identity = cluster.data(0).join("identity");
+    let old_identity = fs::read(&identity).unwrap();
+    cluster.start_member(0);
+    cluster.ios(&["put", "a", "2"]);
+    // The journal writes its id slots while it is idle.
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    cluster.ios(&["put", "a", "3"]);
+    cluster.kill(0);
+    fs::write(identity, old_identity).unwrap();
+    let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
+    assert!(exit_code == 10 && printed.contains("the identity file is older than the log"), "{printed}");
+    assert_eq!(recover(&cluster, "seal n0").1, 0);
+    let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
+    assert!(exit_code == 4 && printed.contains("acknowledged writes may be missing"), "{printed}");
+    run_ok(&cluster, next_commands(&printed)[0]);
+    assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "3\n");
+}
+
+#[test]
 fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_runs() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();

@@ -18,8 +18,8 @@ pub enum JournalError {
         /// Number of readable slots.
         readable: usize,
     },
-    /// The log holds an acceptance from a later epoch than the one in the identity file, so the identity file has lost
-    /// a write.
+    /// The log has a used segment that the identity file does not list, or an acceptance from a later epoch. So the
+    /// identity file has lost a write.
     IdentityOutdated,
     /// The directory belongs to another node.
     ForeignNode {

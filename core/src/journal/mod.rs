@@ -80,7 +80,9 @@
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
-//! - An old copy of the whole directory, or an earlier state of the segment that the last incarnation wrote last.
+//! - An old copy of the whole directory, or an earlier state of the segment that the last incarnation wrote last. The
+//!   file that an interrupted start has left under the same name counts as such a state.
+//! - An old copy of the identity file, if no later segment has more than one seal.
 //! - The loss of both the slots and the data of the newest records, so that zeros or an older segment's content remain.
 //! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
@@ -263,6 +265,12 @@ pub trait Replay {
     fn spill(&mut self, _index: Index, _batch: &Batch, _held_bytes: usize) -> bool {
         false
     }
+
+    /// False if the disk is only read to [rebuild a cluster](crate::recover). Lost promises do not matter then, so an
+    /// identity that lacks a used segment counts as a loss instead of an error.
+    fn may_vote(&self) -> bool {
+        true
+    }
 }
 
 impl<F: FnMut(&[u8]) -> bool> Replay for F {
@@ -401,11 +409,11 @@ impl Journal {
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
         let mut identity = identity::open(node, genesis, &files, disk)?;
-        let stored_seal = identity.stored.snapshot;
+        let (stored_seal, oldest) = (identity.stored.snapshot, identity.stored.oldest_segment);
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
+        let may_vote = replay.may_vote();
         let mut fold = Fold::new(stored_seal.map_or(Index::ZERO, |seal| seal.index), replay);
-        let (oldest, newest) = (identity.stored.oldest_segment, identity.stored.newest_segment);
-        let tail = recovery::read_log(disk, &files, &identity.stored.identity, (oldest, newest), &mut fold)?;
+        let tail = recovery::read_log(disk, &files, &identity.stored, may_vote, &mut fold)?;
         let opened = &mut identity.stored.identity;
         // A record may have a view of a later epoch than the identity's epoch, if the node crashed while entering that
         // epoch. Nothing was promised in that epoch yet.

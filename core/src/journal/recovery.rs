@@ -12,9 +12,10 @@
 //! stores the range of records in its seal. These ranges make the distinction exact (H8).
 
 use super::{
-    Identity, JournalError,
+    JournalError,
     block::{BLOCK_BYTES, Block},
     fold::Fold,
+    identity::StoredIdentity,
     image::Image,
     record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, Slot, StoredRecord},
     segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, slot_offset},
@@ -88,15 +89,20 @@ pub(super) struct Tail {
     pub(super) segments: Vec<(u64, Index)>,
 }
 
-/// Reads all segments from `oldest` to `newest`, in this order. Segments after `newest` are leftovers of a crash.
-/// Segments before `oldest` have been replaced by a snapshot.
+/// Reads the segments that the identity lists, oldest first. Earlier segments have been replaced by a snapshot, and
+/// later ones are leftovers of a crash. See [`Replay::may_vote`](super::Replay::may_vote) for `may_vote`.
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
-    identity: &Identity,
-    (oldest, newest): (u64, u64),
+    StoredIdentity { identity, oldest_segment, newest_segment, .. }: &StoredIdentity,
+    may_vote: bool,
     fold: &mut Fold<'_>,
 ) -> Result<Tail, JournalError> {
+    let unlisted = last_unlisted_segment(disk, files, identity.nonce, *newest_segment);
+    if unlisted.is_some() && may_vote {
+        return Err(JournalError::IdentityOutdated);
+    }
+    let (oldest, newest) = (*oldest_segment, unlisted.unwrap_or(*newest_segment));
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
     // Each header is read once, because a second read might return a different result.
@@ -125,8 +131,32 @@ pub(super) fn read_log(
         }
         previous_end = Some(end);
     }
+    if unlisted.is_some() {
+        // Nothing proves that this segment was the last one.
+        fold.replay((newest.saturating_add(1), 0), StoredRecord::Loss);
+    }
     tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
     Ok(tail)
+}
+
+/// The last segment after `newest` that has been in use. Such a segment proves that the identity has lost an update.
+///
+/// A leftover of a crash has no records, or only copies. All copies belong to one seal, which starts at ordinal 0. A
+/// later seal is written only after the identity durably lists the segment.
+fn last_unlisted_segment(
+    disk: &mut dyn ReadDisk,
+    files: &[(FileId, u64)],
+    nonce: DiskNonce,
+    newest: u64,
+) -> Option<u64> {
+    let if_used = |(file, _): &(FileId, u64)| match *file {
+        FileId::Segment(segment) if segment > newest => {
+            let opened = open_segment(disk, files, nonce, segment).ok()??;
+            (SegmentReader::new(disk, &opened, SegmentEnd::Open).read_table() > 0).then_some(segment)
+        }
+        _ => None,
+    };
+    files.iter().filter_map(if_used).max()
 }
 
 /// The segments to read: all that exist from `oldest` to `newest`, the newest even if it is missing, and the first

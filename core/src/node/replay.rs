@@ -54,6 +54,10 @@ impl<S: Service> Replay for StateReplay<S> {
         true
     }
 
+    fn may_vote(&self) -> bool {
+        self.has_peers
+    }
+
     fn spill(&mut self, index: Index, batch: &Batch, held_bytes: usize) -> bool {
         if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;

@@ -417,6 +417,25 @@ fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
     }
 }
 
+/// With the old identity, the member would take its newest segment for a leftover, and overwrite it.
+#[test]
+fn an_identity_from_before_the_newest_used_segment_is_refused() {
+    for restarts in [false, true] {
+        let options = options(4, 4096);
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+        let old_identity = harness.disk.files[&FileId::Identity].clone();
+        for index in 1..=6 {
+            if restarts && index == 2 {
+                harness = harness.reopen(&options);
+            }
+            harness.append_in_rounds([accepted(1, index)]);
+            harness.run_until_idle();
+        }
+        harness.disk.files.insert(FileId::Identity, old_identity);
+        assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
+    }
+}
+
 /// An eager seal writes a record's id slot before the record is acknowledged. Here the record is overwritten with zeros
 /// right after the acknowledgement, and then the power fails.
 #[test]
