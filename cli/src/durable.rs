@@ -11,11 +11,15 @@ pub fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Syncs the directory that contains `path`, unless that directory cannot be read and therefore not be synced.
+/// Syncs the directory that contains `path`. If that directory is unreadable, or its file system cannot sync a single
+/// directory, all file systems are synced instead.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    match File::open(directory_of(path)) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-        directory => directory?.sync_all(),
+    match File::open(directory_of(path)).and_then(|directory| directory.sync_all()) {
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {
+            rustix::fs::sync();
+            Ok(())
+        }
+        result => result,
     }
 }
 
@@ -37,4 +41,16 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
 pub fn create_ancestors(path: &Path) -> io::Result<()> {
     let ancestors: Vec<&Path> = path.ancestors().skip(1).filter(|it| it.file_name().is_some()).collect();
     ancestors.into_iter().rev().try_for_each(|directory| create_directory(directory, 0o777))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_without_directory_syncs_is_no_error() {
+        assert_eq!(File::open("/proc").unwrap().sync_all().unwrap_err().kind(), ErrorKind::InvalidInput);
+        sync_parent(Path::new("/proc/self")).unwrap();
+        assert_eq!(sync_parent(Path::new("/proc/missing/file")).unwrap_err().kind(), ErrorKind::NotFound);
+    }
 }
