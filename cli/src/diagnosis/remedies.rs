@@ -99,17 +99,23 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
-    if subject.missing_peers().is_empty() {
-        return "an election is under way: run this command again in a few seconds".into();
-    }
-    "start the stopped members, because a leader needs a quorum; if they run, check the network between them".into()
+    let has_failing_disk = |report: &Report| report.host.storage != Storage::Writable;
+    let advice = if !subject.missing_peers().is_empty() {
+        "start the stopped members, because a leader needs a quorum; if they run, check the network between them"
+    } else if subject.others().chain([subject.report]).any(has_failing_disk) {
+        "solve the problems of the disks first, because a leader needs a quorum of working disks"
+    } else if subject.report.lag.is_none() {
+        "keep its directory: it needs a leader to get the data that it lacks. If none is elected within a minute, too \
+         many disks have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
+    } else {
+        "an election is under way: run this command again in a few seconds"
+    };
+    advice.into()
 }
 
 pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
     if subject.status.leader.is_none() {
-        return "keep its directory: the repair needs a leader. If all members run and still elect none, too many disks \
-                have lost records; then rebuild the cluster from the disks, see `ios recover --help`"
-            .into();
+        return no_leader(subject);
     }
     format!(
         "wait until the repair is complete; if it happens again, stop the member and move its directory to another \

@@ -68,10 +68,24 @@ fn every_current_problem_comes_with_advice() {
 }
 
 #[test]
-fn lost_records_without_a_leader_point_to_recovery_and_not_to_replacement() {
-    let findings = findings_after_change(|report| (report.status.log_incomplete, report.status.leader) = (true, None));
-    let mentions = |command| findings.iter().any(|(_, text)| text.contains(command));
-    assert!(mentions("ios recover") && !mentions("--replace"), "{findings:?}");
+fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked() {
+    for (lost_records, is_linked) in [(true, true), (true, false), (false, true), (false, false)] {
+        let findings = findings_after_change(|report| {
+            (report.status.log_incomplete, report.lag, report.status.leader) = (lost_records, None, None);
+            report.status.reachable.retain(|node| is_linked || *node == NodeId(1));
+        });
+        let mentions = |command| findings.iter().any(|(_, text)| text.contains(command));
+        assert!(mentions("ios recover") == is_linked && !mentions("--replace"), "{findings:?}");
+    }
+}
+
+#[test]
+fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
+    let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
+    let damaged = member(1, |report| (report.lag, report.status.leader) = (None, None));
+    let advice: Vec<_> = diagnose(&[read_only, damaged]).iter().map(|finding| finding.advice().to_string()).collect();
+    let mentions = |text| advice.iter().any(|advice| advice.contains(text));
+    assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{advice:?}");
 }
 
 #[test]
