@@ -262,7 +262,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
 
 /// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every
 /// member whose disk is missing.
-fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
+fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missing: NodeSet) -> CommandError {
+    // Each epoch may lack other disks, so the command keeps the members that were declared dead already.
+    let missing = missing.union(dead.iter().copied().collect());
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
         "nothing was written. If the missing disks are lost for good, go on without them by running the command \
