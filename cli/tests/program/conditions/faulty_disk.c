@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 static int fails(int file) {
@@ -31,6 +32,10 @@ static int fails(int file) {
 
 ssize_t write(int file, const void *bytes, size_t count) {
     return fails(file) ? -1 : REAL(write)(file, bytes, count);
+}
+
+ssize_t writev(int file, const struct iovec *pieces, int count) {
+    return fails(file) ? -1 : REAL(writev)(file, pieces, count);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
