@@ -5,7 +5,8 @@ use super::{
     advice::{Advice, other_endpoint, replace, replace_inline, restart},
 };
 use crate::{members::leader_of, shell_commands::quoted};
-use iosdb_core::message::{Report, Storage};
+use iosdb_core::message::{Report, Role, Storage};
+use iosdb_server::conditions::unreachable_peers;
 
 const RECOVERS: &str = "the member recovers automatically";
 
@@ -86,6 +87,10 @@ pub(super) fn bootstrapping(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {
+    // Only a leader can make the member a voter.
+    if subject.status.leader.is_none() {
+        return no_leader(subject);
+    }
     let (id, endpoint) = (subject.status.node.0, other_endpoint(subject.member, subject.members));
     if !subject.status.members.contains(&subject.status.node) {
         let add = format!("ios member add {id} --endpoints {endpoint}");
@@ -100,13 +105,18 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
     let has_failing_disk = |report: &Report| report.host.storage != Storage::Writable;
-    let advice = if !subject.missing_peers().is_empty() {
+    let reports = || subject.others().chain([subject.report]);
+    // Voters report no link to a member that runs with a new disk, although it is neither stopped nor partitioned.
+    let has_new_disk = |node| reports().any(|report| report.status.node == node && report.status.role == Role::Learner);
+    let are_all_linked = reports().flat_map(|report| unreachable_peers(&report.status)).all(has_new_disk);
+    // A member that hangs keeps its links.
+    let advice = if !are_all_linked || subject.members.iter().any(|member| member.answer.is_err()) {
         "start the stopped members, because a leader needs a quorum; if they run, check the network between them"
-    } else if subject.others().chain([subject.report]).any(has_failing_disk) {
+    } else if reports().any(has_failing_disk) {
         "solve the problems of the disks first, because a leader needs a quorum of working disks"
-    } else if subject.report.lag.is_none() {
-        "keep its directory: it needs a leader to get the data that it lacks. If none is elected within a minute, too \
-         many disks have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
+    } else if subject.report.lag.is_none() || subject.status.members.iter().copied().any(has_new_disk) {
+        "keep every directory: only a leader can repair lost data. If none is elected within a minute, too many disks \
+         have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
     } else {
         "an election is under way: run this command again in a few seconds"
     };

@@ -80,6 +80,24 @@ fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked(
 }
 
 #[test]
+fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
+    let voter = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![NodeId(0)]));
+    let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
+    let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(|finding| finding.advice().to_string()).collect();
+    assert!(advice.len() == 2 && advice.iter().all(|advice| advice.contains("ios recover")), "{advice:?}");
+}
+
+#[test]
+fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned() {
+    let partitioned = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![]));
+    for voter in [silent(0), partitioned] {
+        let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
+        let findings = diagnose(&[voter, new_disk]);
+        assert!(findings.iter().all(|finding| !finding.next_step.contains("ios recover")), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
     let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
     let damaged = member(1, |report| (report.lag, report.status.leader) = (None, None));
