@@ -25,7 +25,7 @@ use arguments::{Build, Recover};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet,
     journal::{Identity, JournalError},
-    recover::{Recovery, SurvivingDisk, identity_in},
+    recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
 use iosdb_server::{Directory, ServerError};
 use iosdb_store::{
@@ -224,6 +224,10 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let mut report = disks.json();
     if !is_json(global) {
         target.print(&disks.text())?;
+    }
+    // Neither a seal nor `--accept-loss` helps then, so neither is advised.
+    if disks.recovery.state().is_none() {
+        return Err(CommandError::new(Exit::NotDone, format!("nothing was written: {}", RecoveryError::NoState)));
     }
     if !disks.is_complete {
         let dead: NodeSet = dead.iter().copied().collect();

@@ -123,6 +123,17 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
 }
 
 #[test]
+fn a_disk_without_a_usable_state_points_only_to_a_backup() {
+    let mut cluster = Cluster::start(1, "[node]\nsnapshot_interval = 5");
+    let snapshots = cluster.data(0).join("snap");
+    (0..50).for_each(|_| drop(cluster.ios(&["put", "a", "1"])));
+    cluster.kill(0);
+    fs::read_dir(snapshots).unwrap().for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
+    let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
+    assert!(exit_code == 4 && printed.ends_with("Restore the newest backup instead\n"), "{printed}");
+}
+
+#[test]
 fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_runs() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
