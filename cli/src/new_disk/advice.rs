@@ -23,7 +23,7 @@ enum Leftovers {
     Files,
 }
 
-/// Lines to append to the error of a member that fails to start, if a new disk would help.
+/// Lines to append to the error of a member that fails to start, if a new disk or a recovery would help.
 pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let leftovers = match error {
         ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
@@ -31,6 +31,11 @@ pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeC
         ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
         _ => return None,
     };
+    if matches!(leftovers, Leftovers::Files) && file.members.len() == 1 {
+        let advice = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
+                      it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
+        return Some(advice.to_owned());
+    }
     replacement_advice(leftovers, file, command)
 }
 

@@ -115,6 +115,8 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
     fs::write(identity, old_identity).unwrap();
     let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
     assert!(exit_code == 10 && printed.contains("the identity file is older than the log"), "{printed}");
+    let (printed, _) = run(&cluster, &format!("{IOS} serve --id 0 --config ios.toml --data n0"));
+    assert!(printed.contains("If this is the only member") && printed.contains("ios recover"), "{printed}");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
     let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
     assert!(exit_code == 4 && printed.contains("acknowledged writes may be missing"), "{printed}");
