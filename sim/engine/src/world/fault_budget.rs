@@ -71,8 +71,10 @@
 //! cannot be mistaken for a shorter one. A snapshot may also rot whenever rule 2 allows it: the identity file still
 //! refers to the snapshot, so the node knows what it has lost.
 //!
-//! A run *beyond* these limits (`disk beyond=on`) obeys only rule 1. All damage is still detectable, so nodes must
-//! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
+//! A run *beyond* these limits (`disk beyond=on`) obeys only rules 1 and 5. The excess damage is detectable, so nodes
+//! must still never serve wrong data, but they may refuse to start and the cluster may stall forever. Rule 2 limits rot
+//! again in a run with a lying disk, because rule 5 needs it: an honest disk that has rotted keeps no data either. If
+//! it held the last copy of a chosen batch, the disks look the same as if that batch had never been chosen.
 //!
 //! Rot affects durable bytes only. Data in the page cache is affected only by crashes.
 
@@ -203,7 +205,7 @@ impl FaultBudget {
             return true;
         }
         let clean =
-            if self.allows_excess_damage { self.stable_members } else { self.stable_members.difference(self.damaged) };
+            if self.needs_clean_quorum() { self.stable_members.difference(self.damaged) } else { self.stable_members };
         let is_admitted = quorums.has_phase1_quorum(clean)
             && quorums.has_phase2_quorum(clean)
             && has_honest_intersection(&configuration, self.lying_disks);
@@ -339,7 +341,7 @@ impl FaultBudget {
     /// that change as new damage.
     pub(super) fn may_mend(&self, id: NodeId) -> bool {
         let disk = &self.disks[usize::from(id.0)];
-        disk.before_lie.is_none() && !disk.is_rejected && self.keeps_clean_quorum_without(id)
+        disk.before_lie.is_none() && !disk.is_rejected && self.may_damage(id)
     }
 
     /// Whether rule 4 allows this disk to be wiped.
@@ -364,7 +366,7 @@ impl FaultBudget {
     /// Whether the quorum conditions of rule 5 allow this disk to lose data undetectably.
     pub fn may_lose_data_undetected(&self, id: NodeId) -> bool {
         let is_safe = |configuration| has_honest_intersection(configuration, self.lying_disks.with(id));
-        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.keeps_clean_quorum_without(id))
+        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.has_clean_quorum_without(id))
     }
 
     /// Records that a disk starts to lie.
@@ -417,11 +419,18 @@ impl FaultBudget {
         *is_wiped || *is_rejected || damaged_identity_slots.len() > 1
     }
 
+    /// Whether rule 2 applies to this run.
+    fn needs_clean_quorum(&self) -> bool {
+        !self.allows_excess_damage || !self.lying_disks.is_empty()
+    }
+
+    /// Whether rule 2 allows detectable damage to the disk of `id`.
+    fn may_damage(&self, id: NodeId) -> bool {
+        !self.needs_clean_quorum() || self.has_clean_quorum_without(id)
+    }
+
     /// Whether rule 2 still holds if `id` is damaged as well.
-    fn keeps_clean_quorum_without(&self, id: NodeId) -> bool {
-        if self.allows_excess_damage {
-            return true;
-        }
+    fn has_clean_quorum_without(&self, id: NodeId) -> bool {
         let clean = self.stable_members.difference(self.damaged.with(id));
         self.has_phase1_quorum(clean) && (!self.may_reconfigure || self.has_phase2_quorum(clean))
     }
@@ -452,7 +461,7 @@ impl FaultBudget {
         if part == RotPart::Snapshot {
             return match disk.snapshot {
                 None => RotTarget::Nothing,
-                Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
+                Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
                 Some(index) => RotTarget::Snapshot(FileId::Snapshot(index.0)),
             };
         }
@@ -462,7 +471,7 @@ impl FaultBudget {
             let last = (files.len() as u64).saturating_sub(1);
             return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
                 None => RotTarget::Nothing,
-                Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
+                Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
                 Some(file) => RotTarget::Segment(*file),
             };
         }
@@ -483,7 +492,7 @@ impl FaultBudget {
         };
         match found {
             None => RotTarget::Nothing,
-            Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
+            Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
             Some((position, location)) => {
                 let extent = if part == RotPart::Body {
                     location.body

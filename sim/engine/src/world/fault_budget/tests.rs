@@ -235,3 +235,21 @@ fn lying_disk_neither_rots_nor_counts_as_clean() {
     budget.record_lie_end(N0, true);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n2 alone is not a quorum");
 }
+
+/// Seeds 170397943045 and 170397951395 of the profile `beyond` once destroyed every copy of a chosen batch: one by a
+/// lie, the other by rot.
+#[test]
+fn excess_damage_and_a_lying_disk_exclude_each_other() {
+    let quorum = QuorumSpec::Weighted { weights: vec![1; 3], phase2: 3, phase1: 2 };
+    let unlimited = || FaultBudget { allows_excess_damage: true, ..budget(quorum.clone(), &[]) };
+    let mut budget = unlimited();
+    assert!(budget.may_lose_data_undetected(N0));
+    assert_ne!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
+    assert_ne!(try_rot(&mut budget, 2, RotPart::Body, Damage::Bit), "forbidden");
+    assert!(!budget.may_lose_data_undetected(N0));
+
+    let mut budget = unlimited();
+    budget.record_lie_start(N0);
+    budget.record_lie_end(N0, true);
+    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
+}
