@@ -167,14 +167,18 @@ impl QuorumSystem {
         self.phase1.has_quorum(self.members, nodes)
     }
 
-    /// Whether every phase 1 quorum shares at least two members with every phase 2 quorum.
-    pub(crate) fn overlap_in_two_members(&self) -> bool {
+    /// Whether some member can complete a phase 2 quorum, but is never the only member that this quorum shares with a
+    /// phase 1 quorum. The cluster can then tolerate that member's disk ignoring syncs.
+    pub(crate) fn has_redundant_voter(&self) -> bool {
         if let (QuorumRule::Count(phase1), QuorumRule::Count(phase2)) = (&self.phase1, &self.phase2) {
             return usize::from(phase1 + phase2) >= self.members.len() + 2;
         }
-        let can_overlap_only_in = |phase2, member| self.has_phase1_quorum(self.members.difference(phase2).with(member));
-        let mut phase2_quorums = self.members.subsets().filter(|set| self.has_phase2_quorum(*set));
-        !phase2_quorums.any(|phase2| phase2.iter().any(|member| can_overlap_only_in(phase2, member)))
+        self.members.iter().any(|member| {
+            let needs_member =
+                |others: &NodeSet| self.has_phase2_quorum(others.with(member)) && !self.has_phase2_quorum(*others);
+            let mut partners = self.members.without(member).subsets().filter(needs_member).peekable();
+            partners.peek().is_some() && partners.all(|others| !self.has_phase1_quorum(self.members.difference(others)))
+        })
     }
 
     /// The number of members in the smallest phase 2 quorum.

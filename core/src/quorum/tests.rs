@@ -20,8 +20,10 @@ fn check_quorums(spec: &QuorumSpec, n: u8) {
     assert!(!phase1.is_empty() && !phase2.is_empty(), "{spec} of {n} has quorums");
     let smallest = phase2.iter().map(|set| set.len()).min();
     assert_eq!(Some(system.smallest_phase2_quorum()), smallest, "{spec} of {n}");
-    let overlap = phase1.iter().flat_map(|q1| phase2.iter().map(|q2| q1.intersection(*q2).len())).min();
-    assert_eq!(system.overlap_in_two_members(), overlap >= Some(2), "{spec} of {n}");
+    let overlaps: Vec<_> = phase1.iter().flat_map(|q1| phase2.iter().map(|q2| q1.intersection(*q2))).collect();
+    let is_voter = |member: &NodeId| phase2.iter().any(|q2| !system.has_phase2_quorum(q2.without(*member)));
+    let is_redundant = |member| !overlaps.contains(&NodeSet::only(member));
+    assert_eq!(system.has_redundant_voter(), members(n).iter().filter(is_voter).any(is_redundant), "{spec} of {n}");
     for q1 in &phase1 {
         for q2 in &phase2 {
             assert!(!q1.intersection(*q2).is_empty(), "{spec} of {n}: {q1} does not intersect {q2}");

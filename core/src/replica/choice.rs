@@ -42,8 +42,8 @@
 //! such a loss if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
 //! candidate must learn what that member has accepted at k, so the member must be outside M. Therefore a second
 //! condition is added: the members outside M must contain a phase 1 quorum. Until they do, the candidate waits or
-//! installs a snapshot. This condition applies only if each such pair of quorums shares at least two members, as
-//! majorities of an even number of members do.
+//! installs a snapshot. This condition applies only if some voter is never the only member that such a pair of quorums
+//! shares. That is true of every member if the quorums are majorities of an even number of members.
 //!
 //! There is one exception. If all members have answered and none can send a snapshot of k, then waiting reveals nothing
 //! more, and rule 3 alone applies. Otherwise one damaged disk would stop a cluster of two members permanently.
@@ -117,9 +117,9 @@ pub enum RequiredReports {
 
 impl RequiredReports {
     /// The requirement for an election. If two quorums share only one member, no rule can tolerate that member's disk
-    /// ignoring syncs, so the weaker requirement applies.
+    /// ignoring syncs. If that is true of every voter, the weaker requirement applies.
     pub fn for_election(quorums: &QuorumSystem) -> Self {
-        if quorums.overlap_in_two_members() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
+        if quorums.has_redundant_voter() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
     }
 
     /// Whether the required reports have arrived. `hiding` is the set M of rule 3 in the module documentation.
