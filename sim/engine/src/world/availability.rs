@@ -68,7 +68,7 @@ pub(super) struct Availability {
     /// paired with itself) records the disturbances of the members themselves.
     disturbed_until: Vec<Time>,
     /// The most recent leader with a phase 2 quorum of followers, and when a check last saw that leader with such a
-    /// quorum.
+    /// quorum, or when a fault last halted a leader.
     last_leader: (Option<NodeId>, Time),
     members: Vec<MemberActivity>,
 }
@@ -299,6 +299,15 @@ impl World {
         if latency.0 > self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
             let until = self.queue.now() + latency;
             self.availability.disturb(id, until);
+        }
+    }
+
+    /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
+    /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
+    /// leaders (`scenarios/five-leaders-fail-in-a-row.ios`).
+    pub(super) fn observe_halt(&mut self, id: NodeId) {
+        if self.processes[usize::from(id.0)].leading.is_some() {
+            self.availability.last_leader.1 = self.queue.now();
         }
     }
 

@@ -81,6 +81,7 @@ impl World {
         self.mark_death(id);
         self.drop_gateway(id, is_power_loss);
         let now = self.now();
+        self.observe_halt(id);
         self.availability.on_stop(id, now);
         self.free_resources(id);
         self.observe_disturbance();

@@ -70,6 +70,7 @@ impl Fault for Pause {
             return false;
         }
         process.paused = true;
+        world.observe_halt(occurrence.node());
         world.outcome.counters.count(Counter::Pauses);
         if world.listener.is_some() {
             world.trace(TraceEvent::Paused { endpoint: Endpoint::Node(occurrence.node()) });
