@@ -43,6 +43,9 @@ impl World {
         if !self.corrupt(id, part, file, (offset, length), damage) {
             return false;
         }
+        if damage == Damage::Bit && self.budget.record_flip(id, (file, offset, length)) {
+            self.ghost().on_disk_mended();
+        }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
         self.budget.record_rot(id, record, part, damage, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());

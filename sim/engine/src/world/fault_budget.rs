@@ -130,6 +130,8 @@ struct DiskState {
     records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
     damaged_identity_slots: Vec<u64>,
+    /// The file, offset and length of each range in which a bit was flipped.
+    flipped_ranges: Vec<(FileId, u64, u64)>,
     /// Whether the disk lost everything.
     is_wiped: bool,
     /// The index of the latest snapshot.
@@ -534,6 +536,15 @@ impl FaultBudget {
     /// Whether `record` is the position of the newest record on the disk of `id`. Always false without eager seals.
     pub(super) fn is_newest_sealed_eagerly(&self, id: NodeId, record: Option<usize>) -> bool {
         self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
+    }
+
+    /// Records that a bit of `range` is flipped. Returns whether that has happened before. The range decides which bit
+    /// flips, so a second flip can undo the first.
+    pub(super) fn record_flip(&mut self, id: NodeId, range: (FileId, u64, u64)) -> bool {
+        let flipped_ranges = &mut self.disks[usize::from(id.0)].flipped_ranges;
+        let is_repeated = flipped_ranges.contains(&range);
+        flipped_ranges.push(range);
+        is_repeated
     }
 
     /// Records damage that has been done. `record` is the position of the damaged record, if any, in the disk's
