@@ -28,7 +28,8 @@ const LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump in seconds. The smallest is far shorter than a client session's lifetime, and the largest
 /// is longer than that lifetime.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
-const JUMP_COUNT: usize = 3;
+/// Fewest and most jumps. About a third of them leave no trace, so the jumps go on until one does.
+const JUMP_COUNT: (usize, usize) = (3, 12);
 /// Timeout for a transfer of leadership.
 const TRANSFER_TIMEOUT: Span = Span::secs(5);
 /// The reasons that a leader logs when it steps down after a jump forward.
@@ -52,7 +53,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.start_with_env(id, &environment)?;
     cluster.await_recovery()?;
     let (mut jumps, mut observed_jumps) = (Vec::new(), 0);
-    for _ in 0..JUMP_COUNT {
+    while jumps.len() < if observed_jumps == 0 { JUMP_COUNT.1 } else { JUMP_COUNT.0 } {
         // After the previous jump the member may have stepped down.
         let is_leader = make_leader(cluster, id)?;
         let (before, step_downs_before) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
