@@ -302,6 +302,15 @@ impl World {
         }
     }
 
+    /// Marks the members as disturbed that have waited for a retry on a full disk since the last check. They wait even
+    /// if the disk has space sooner, and a slow or frozen clock extends the wait.
+    fn observe_disk_retries(&mut self, now: Time) {
+        for process in self.processes.iter_mut().filter(|process| process.disk_retry_at.is_some()) {
+            self.availability.disturb(process.id, now);
+            process.disk_retry_at.take_if(|at| *at <= process.clock.at(now));
+        }
+    }
+
     /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
     /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
     /// leaders (`scenarios/five-leaders-fail-in-a-row.ios`).
@@ -447,6 +456,7 @@ impl World {
             }
             running.extend(status);
         }
+        self.observe_disk_retries(now);
         self.observe_epochs(now);
         self.check_leadership(now, &running);
         self.check_unanswered_requests(now);

@@ -226,6 +226,9 @@ impl World {
         let Some(node) = &mut process.node else { return self.outputs = outputs };
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
+        if matches!(input, Input::Disk { result: DiskResult::Failed(DiskError::Full), .. }) {
+            process.disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL);
+        }
         let time_of_day = time_of_day.filter(|_| node.origin().is_waiting());
         if let Some(time_of_day) = time_of_day.or(wall_clock.map(|unix_ns| Input::TimeOfDay { unix_ns })) {
             node.step(local_time, time_of_day, &mut outputs);
@@ -549,8 +552,6 @@ impl World {
                 choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
             process.has_run_out_of_space = true;
-            // The member retries after a pause, even if space is available sooner.
-            self.availability.disturb(id, now + DISK_FULL_RETRY_INTERVAL);
             (action, next, Some(DiskError::Full))
         } else {
             let (action, next) = process.disk.complete(op);

@@ -32,6 +32,8 @@ pub struct Process {
     pub paused: bool,
     /// Whether a disk operation has ever failed for lack of space.
     pub has_run_out_of_space: bool,
+    /// When the running node retries such an operation, on the member's own clock.
+    pub disk_retry_at: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
@@ -102,6 +104,7 @@ impl Process {
             incarnation: 0,
             paused: false,
             has_run_out_of_space: false,
+            disk_retry_at: None,
             deferred: Vec::new(),
             leading: None,
             leader_contact: LeaderContact::default(),
