@@ -254,13 +254,16 @@ impl SimDisk {
         self.files.iter().find(|file| file.id == id).map_or(0, |file| file.size)
     }
 
-    /// Bit rot: overwrites part of a file's durable image. Returns whether anything changed.
+    /// Bit rot: overwrites part of a file's durable image. Unreadable sectors stay unreadable, because rot is no write.
+    /// Returns whether anything changed.
     pub fn damage(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> bool {
         if self.read_durable(id, offset, bytes.len()) == bytes {
             return false;
         }
         let Some(file) = self.find(id) else { return false };
+        let unreadable = std::mem::take(&mut file.unreadable);
         file.store(offset, Bytes::copy_from_slice(bytes));
+        file.unreadable = unreadable;
         true
     }
 
