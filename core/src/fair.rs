@@ -111,6 +111,11 @@ impl TokenBuckets {
         *full_at = now.max(*full_at) + cost;
         Ok(())
     }
+
+    /// Returns tokens that the tenant has just taken.
+    pub fn refund(&mut self, tenant: Tenant, cost: Span) {
+        self.0.entry(tenant).and_modify(|full_at| *full_at = *full_at - cost);
+    }
 }
 
 /// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant

@@ -21,9 +21,14 @@ pub(super) struct RateLimits {
 
 impl RateLimits {
     pub fn admit(&mut self, now: Time, tenant: Tenant, limit: NonZeroU32) -> Result<(), Refusal> {
-        let cost = Span(Span::secs(1).0 / u64::from(limit.get()));
+        let cost = request_cost(limit);
         let refusal = |retry_after| Refusal::RateLimited { limit: limit.get(), retry_after };
         self.requests.take(now, tenant, cost, Span(BURST.0 - cost.0)).map_err(refusal)
+    }
+
+    /// Undoes the latest [`Self::admit`] of this tenant.
+    pub fn refund(&mut self, tenant: Tenant, limit: NonZeroU32) {
+        self.requests.refund(tenant, request_cost(limit));
     }
 
     /// Admits a command that is exempt from its user's rate limit. Such commands have their own bucket, with a fixed
@@ -32,6 +37,10 @@ impl RateLimits {
         let cost = EXEMPT_COST.times(1 + (bytes >> 10) as u64);
         self.exempt.take(now, tenant, cost, BURST).map_err(|retry_after| Refusal::Overloaded { retry_after })
     }
+}
+
+fn request_cost(limit: NonZeroU32) -> Span {
+    Span(Span::secs(1).0 / u64::from(limit.get()))
 }
 
 #[cfg(test)]

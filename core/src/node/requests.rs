@@ -167,11 +167,32 @@ impl<S: Service> Node<S> {
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command {
-            self.machine.check(Access::Write, payload)?;
-            service.check_quota(caller, payload)?;
+            let checked = self.machine.check(Access::Write, payload);
+            let checked = checked.and_then(|()| Ok(service.check_quota(caller, payload)?));
+            checked.map_err(|refusal| self.refuse_write(&request, refusal))?;
         }
         self.with_turn(out, |replica, turn| replica.submit(turn, request));
         Ok(None)
+    }
+
+    /// The refusal of a write that has failed a check. Alarms and the quota are checked against this member's state,
+    /// which may be stale. So a follower redirects the client if it would do so for any other write.
+    #[cold]
+    fn refuse_write(&mut self, request: &Request, refusal: Refusal) -> Refusal {
+        let may_be_stale = matches!(refusal, Refusal::Alarm(_) | Refusal::Full { .. });
+        let Waiter::Client { connection, .. } = request.waiter else { return refusal };
+        if may_be_stale && self.replica.role() != Role::Leader && !self.replica.forwards_for(connection) {
+            return Refusal::NotLeader { leader: self.replica.leader() };
+        }
+        // The gateway follows such a refusal with a read and a retry. Only the read counts against the user's limit.
+        let caller = request.caller.borrowed();
+        if may_be_stale
+            && connection.is_local()
+            && let Some(limit) = self.machine.service().limits_of(caller).requests_per_second
+        {
+            self.rate_limits.refund(caller.tenant(), limit);
+        }
+        refusal
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {

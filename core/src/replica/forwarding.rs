@@ -221,7 +221,7 @@ impl Replica {
 
     /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
     /// applies to commands, and to reads that need the leader.
-    pub(super) fn forwards_for(&self, connection: ConnectionId) -> bool {
+    pub(crate) fn forwards_for(&self, connection: ConnectionId) -> bool {
         self.options.participant == Participant::Forward || connection.is_local()
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note,
     Options, Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
+    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
     service::Service,
 };
@@ -17,6 +17,7 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
+use std::mem::discriminant;
 
 /// Counts snapshot loads, as `[from the member's own disk, from a peer]`.
 #[derive(Default)]
@@ -41,9 +42,12 @@ const N0: NodeId = NodeId(0);
 impl World {
     /// Three members with authentication, and the users `root` and `ada`. Ada has the role `r`, which grants nothing.
     fn new() -> Self {
+        Self::with_participant(Participant::Forward)
+    }
+
+    fn with_participant(participant: Participant) -> Self {
         let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
-        let options =
-            Options { participant: Participant::Forward, snapshot_interval: 8, length: 32, ..Options::default() };
+        let options = Options { participant, snapshot_interval: 8, length: 32, ..Options::default() };
         let mut cluster =
             RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Snapshots::default());
         cluster.start_all();
@@ -175,6 +179,33 @@ fn a_member_enforces_the_limits_of_a_user() {
     assert_eq!(world.ask(N0, "ada", watch), Err(Refusal::TooManyWatches { limit: 1 }));
     let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.ask(N0, user, read.clone()).err());
     assert!(matches!(verdicts, [None, None, None, Some(Refusal::RateLimited { limit: 3, .. })]), "{verdicts:?}");
+}
+
+#[test]
+fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_for_the_refusal() {
+    let mut world = World::with_participant(Participant::Redirect);
+    let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
+    world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
+    let (session, kind) = (world.register(N0, "root"), AlarmKind::NoSpace);
+    let raise = Operation::Alarm { alarm: Alarm { member: 1, kind }, is_active: true };
+    world.write(N0, "root", session, encode(&[raise]).unwrap()).unwrap();
+    let (session, payload) = (world.register(N0, "ada"), encode(&[Operation::put(b"k", b"")]).unwrap());
+    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+    let request = ClientRequest::new(1, write).by(Caller::ANONYMOUS.with_user("ada").unwrap());
+    let limited = Refusal::RateLimited { limit: 1, retry_after: Span::secs(1) };
+    for (id, connection, expected) in [
+        (N0, 2, [Refusal::Alarm(kind), limited.clone()]),
+        (NodeId(1), 2, [Refusal::NotLeader { leader: Some(N0) }, limited]),
+        (NodeId(1), ConnectionId::FIRST_LOCAL, [Refusal::Alarm(kind), Refusal::Alarm(kind)]),
+    ] {
+        world.cluster.run_for(Span::secs(3));
+        for expected in expected {
+            world.cluster.feed(id, Input::Client { connection: ConnectionId(connection), request: request.clone() });
+            let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response.take() else { panic!() };
+            assert_eq!(discriminant(&refusal), discriminant(&expected), "{id} on {connection}: {refusal}");
+        }
+        world.cluster.finish_turn(id);
+    }
 }
 
 #[test]

@@ -219,7 +219,8 @@ impl Calls {
                 self.complete(request, Completion::Password(result));
                 continue;
             }
-            let (request, outcome) = self.shared.borrow_mut().sessions.next_outcome()?;
+            let now = self.shared.borrow().now;
+            let (request, outcome) = self.shared.borrow_mut().sessions.next_outcome(now)?;
             self.complete(request, Completion::Store(outcome));
         }
         self.ready.pop_front()

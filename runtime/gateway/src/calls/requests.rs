@@ -8,7 +8,7 @@ use super::{
 use crate::{
     error::{self, Error},
     ids::RequestId,
-    sessions::{DIRECT_CONNECTION, StoreRequest, watch_connection},
+    sessions::{DIRECT_CONNECTION, StoreRequest, empty_request, watch_connection},
     status::MemberStatus,
 };
 use bytes::Bytes;
@@ -17,15 +17,10 @@ use iosdb_core::{
     client::{ExecutionMode, Outcome},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
 };
-use iosdb_store::{Transaction, encode_list};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 pub const REQUEST_TIMEOUT: Span = Span::secs(7);
-
-fn empty_request() -> Bytes {
-    encode_list(&[Transaction::default().operation()]).into()
-}
 
 impl Call {
     /// Executes a store request. Returns the current revision and the store's reply.

@@ -6,6 +6,10 @@
 //! urgent requests with ordinary ones. The first session is reserved for urgent requests, so that leases are kept alive
 //! and health checks are answered under any load.
 //!
+//! The node checks alarms and the quota against its own state, which may lag behind the cluster. So a write that they
+//! refuse is sent once more, after a linearizable read has brought that state up to date. This is safe because the
+//! first attempt is known not to be executed. The second refusal is final.
+//!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
 //! either: each call (RPC) has its own [connection](watch_connection) for its watches, so that the node can pause all
 //! watches of the call together.
@@ -21,8 +25,9 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Time,
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
     fair::{Shares, Tenant, has_room},
-    message::{ClientRequest, ClientResponse},
+    message::{ClientRequest, ClientResponse, ReadMode, Refusal},
 };
+use iosdb_store::{Transaction, encode_list};
 use session::{Outbox, Session};
 use std::collections::BTreeMap;
 
@@ -43,7 +48,13 @@ pub(crate) fn belongs_to_session(connection: ConnectionId) -> bool {
     connection.0 >= DIRECT_CONNECTION.0 + CONNECTION_IDS_PER_SESSION
 }
 
+/// The payload of a store request that reads and writes nothing.
+pub(crate) fn empty_request() -> Bytes {
+    encode_list(&[Transaction::default().operation()]).into()
+}
+
 /// A read or write of the store.
+#[derive(Clone, Debug)]
 pub(crate) struct StoreRequest {
     pub execution_mode: ExecutionMode,
     pub caller: Caller,
@@ -52,6 +63,15 @@ pub(crate) struct StoreRequest {
     pub deadline: Time,
     /// The request is a keep-alive or a health check, and must not queue behind other requests.
     pub is_urgent: bool,
+}
+
+/// A write that has not been sent a second time.
+#[derive(Debug)]
+enum RetryableWrite {
+    /// The first attempt has no outcome yet.
+    Sent(StoreRequest),
+    /// The first attempt was refused, and the linearizable read has no outcome yet.
+    AwaitsRead(StoreRequest),
 }
 
 #[derive(Debug)]
@@ -68,12 +88,13 @@ pub(crate) struct Sessions {
     large_requests: BTreeMap<RequestId, (Tenant, usize)>,
     /// The total size of `large_requests` for each tenant.
     large_bytes: Shares,
+    writes: BTreeMap<RequestId, RetryableWrite>,
 }
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        let (pool, tenant_and_urgency, outbox, large_requests, large_bytes) = Default::default();
-        Self { pool, tenant_and_urgency, limits, reached_limits, seed, outbox, large_requests, large_bytes }
+        let (pool, tenant_and_urgency, outbox, large_requests, large_bytes, writes) = Default::default();
+        Self { pool, tenant_and_urgency, limits, reached_limits, seed, outbox, large_requests, large_bytes, writes }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -100,17 +121,25 @@ impl Sessions {
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
-        let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
-        let Limits { session_requests_max, sessions_max, .. } = self.limits;
-        let tenant = caller.borrowed().tenant();
-        if payload.len() > SMALL_REQUEST_BYTES {
+        let (tenant, bytes) = (request.caller.borrowed().tenant(), request.payload.len());
+        if bytes > SMALL_REQUEST_BYTES {
             if !self.large_bytes.has_room(tenant, self.limits.request_memory_max) {
                 let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
                 return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
             }
-            self.large_requests.insert(id, (tenant, payload.len()));
-            self.large_bytes.add(tenant, payload.len());
+            self.large_requests.insert(id, (tenant, bytes));
+            self.large_bytes.add(tenant, bytes);
         }
+        if request.execution_mode == ExecutionMode::Write {
+            self.writes.insert(id, RetryableWrite::Sent(request.clone()));
+        }
+        self.submit_to_session(now, id, request);
+    }
+
+    fn submit_to_session(&mut self, now: Time, id: RequestId, request: StoreRequest) {
+        let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
+        let Limits { session_requests_max, sessions_max, .. } = self.limits;
+        let tenant = caller.borrowed().tenant();
         let Some(index) = self.choose(tenant, is_urgent) else {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
@@ -183,22 +212,42 @@ impl Sessions {
         node.extend(self.outbox.inputs.drain(..));
     }
 
-    pub fn next_outcome(&mut self) -> Option<(RequestId, Outcome)> {
-        let (id, outcome) = self.outbox.outcomes.pop_front()?;
-        if let Some((tenant, bytes)) = self.large_requests.remove(&id) {
-            self.large_bytes.subtract(tenant, bytes);
+    pub fn next_outcome(&mut self, now: Time) -> Option<(RequestId, Outcome)> {
+        loop {
+            let (id, outcome) = self.outbox.outcomes.pop_front()?;
+            if let Some(request) = self.next_request(id, &outcome) {
+                self.submit_to_session(now, id, request);
+                continue;
+            }
+            if let Some((tenant, bytes)) = self.large_requests.remove(&id) {
+                self.large_bytes.subtract(tenant, bytes);
+            }
+            return Some((id, outcome));
         }
-        Some((id, outcome))
+    }
+
+    /// The request that follows `outcome`, or `None` if that outcome is final. If the read fails, its error is the
+    /// outcome of the write: the refusal may be stale.
+    fn next_request(&mut self, id: RequestId, outcome: &Outcome) -> Option<StoreRequest> {
+        match (self.writes.remove(&id)?, outcome) {
+            (
+                RetryableWrite::Sent(write),
+                Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Alarm(_) | Refusal::Full { .. }) },
+            ) => {
+                self.writes.insert(id, RetryableWrite::AwaitsRead(write.clone()));
+                let execution_mode = ExecutionMode::Read(ReadMode::Leader);
+                Some(StoreRequest { execution_mode, payload: empty_request(), ..write })
+            }
+            (RetryableWrite::AwaitsRead(write), Outcome::Done { .. }) => Some(write),
+            _ => None,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{
-        Revision, Span,
-        message::{Body, ReadMode},
-    };
+    use iosdb_core::{Revision, Span, message::Body};
 
     fn read(is_urgent: bool) -> StoreRequest {
         let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), Bytes::from_static(b"r"));
@@ -231,7 +280,7 @@ mod tests {
         let Limits { session_requests_max, sessions_max, .. } = sessions.limits;
         let mut is_refused = |id, is_urgent| {
             sessions.submit(Time(1), RequestId(id), read(is_urgent));
-            sessions.next_outcome().is_some()
+            sessions.next_outcome(Time(1)).is_some()
         };
         let limit = (session_requests_max * sessions_max) as u64;
         assert!((0..limit).all(|id| !is_refused(id, false)));
@@ -246,7 +295,7 @@ mod tests {
         let mut connection_of = |id, user, is_urgent| {
             let caller = Caller::ANONYMOUS.with_user(user).unwrap();
             sessions.submit(Time(1), RequestId(id), StoreRequest { caller, ..read(is_urgent) });
-            sessions.next_outcome().is_none().then(|| sent_read(&mut sessions).0)
+            sessions.next_outcome(Time(1)).is_none().then(|| sent_read(&mut sessions).0)
         };
         let mut used: Vec<_> = (0..).map_while(|id| connection_of(id, "flood", id == 0)).collect();
         for (id, user, is_urgent) in [(1 << 20, "ada", false), (1 << 21, "ada", true), (1 << 22, "bob", false)] {
@@ -263,11 +312,12 @@ mod tests {
         let is_refused = [(1, "eve"), (2, "eve"), (3, "eve"), (4, "ada")].map(|(id, user)| {
             let (caller, payload) = (Caller::ANONYMOUS.with_user(user).unwrap(), vec![0; 5000].into());
             sessions.submit(Time(1), RequestId(id), StoreRequest { caller, payload, ..read(false) });
-            sessions.next_outcome().is_some()
+            sessions.next_outcome(Time(1)).is_some()
         });
         assert_eq!(is_refused, [false, false, true, false]);
-        sessions.wake(Time::ZERO + Span::secs(6));
-        assert_eq!((std::iter::from_fn(|| sessions.next_outcome()).count(), sessions.large_bytes.total()), (3, 0));
+        let now = Time::ZERO + Span::secs(6);
+        sessions.wake(now);
+        assert_eq!((std::iter::from_fn(|| sessions.next_outcome(now)).count(), sessions.large_bytes.total()), (3, 0));
     }
 
     #[test]
@@ -278,7 +328,7 @@ mod tests {
         let response = || ClientResponse::Read { tag, revision: Revision(7), payload: Bytes::new() };
         sessions.handle_close(Time(3), first);
         sessions.receive(Time(4), first, response());
-        assert_eq!(sessions.next_outcome(), None);
+        assert_eq!(sessions.next_outcome(Time(4)), None);
 
         let now = Time::ZERO + Span::secs(1);
         sessions.wake(now);
@@ -286,6 +336,6 @@ mod tests {
         assert!(first.is_local() && second.is_local() && second != first);
         sessions.receive(now, second, response());
         let done = Outcome::Done { revision: Revision(7), reply: Bytes::new() };
-        assert_eq!(sessions.next_outcome(), Some((RequestId(9), done)));
+        assert_eq!(sessions.next_outcome(now), Some((RequestId(9), done)));
     }
 }

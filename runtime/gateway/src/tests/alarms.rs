@@ -6,7 +6,7 @@ use crate::{
     messages::etcdserverpb::{
         AlarmRequest, AlarmResponse,
         AlarmType::{self, Corrupt, Nospace},
-        StatusResponse,
+        PutRequest, PutResponse, StatusResponse,
         alarm_request::AlarmAction::{self, Activate, Deactivate, Get},
     },
 };
@@ -49,6 +49,21 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
         assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));
         let status: StatusResponse = world.call("/etcdserverpb.Maintenance/Status", &()).unwrap();
         assert_eq!(status.errors, ["memberID:1 alarm:NOSPACE "]);
+    }
+}
+
+#[test]
+fn a_lagging_member_does_not_refuse_a_write_for_an_alarm_or_a_quota_that_no_longer_applies() {
+    let [mut with_alarm, mut above_quota] = [World::new(), World::new()];
+    call(&mut with_alarm, Activate, Nospace).unwrap();
+    above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
+    above_quota.put("a", "v");
+    for mut world in [with_alarm, above_quota] {
+        let put = PutRequest { key: "b".into(), ..Default::default() };
+        let refused = world.call::<PutResponse>("/etcdserverpb.KV/Put", &put).map(drop);
+        assert_eq!(refused, failure(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
+        world.store_of_leader = Some(Store::new(Limits::default()));
+        assert_eq!(world.put("b", ""), 2);
     }
 }
 

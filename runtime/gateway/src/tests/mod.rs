@@ -56,6 +56,8 @@ struct OpenWatch {
 struct World {
     pub gateway: Gateway,
     pub store: Store,
+    /// If set, the node lags, and gets this state with the next linearizable read.
+    store_of_leader: Option<Store>,
     pub now: Time,
     pub leader: Option<NodeId>,
     role: Role,
@@ -90,6 +92,7 @@ impl World {
         Self {
             gateway,
             store: Store::new(StoreLimits::default()),
+            store_of_leader: None,
             now: Time::ZERO + Span::secs(1),
             leader: Some(NodeId(1)),
             role: Role::Follower,
@@ -192,6 +195,10 @@ impl World {
 
     fn handle(&mut self, connection: ConnectionId, request: ClientRequest) {
         let key = request.key();
+        let is_linearizable_read = matches!(request.body, Body::Read { mode: ReadMode::Leader, .. });
+        if let Some(store) = self.store_of_leader.take_if(|_| is_linearizable_read) {
+            self.store = store;
+        }
         let response = match request {
             ClientRequest { tag, body: Body::Register, .. } => ClientResponse::Registered {
                 tag,
