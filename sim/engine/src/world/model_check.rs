@@ -89,7 +89,7 @@ impl ModelCheck {
         self.states.push((index, self.model.state().clone()));
     }
 
-    fn last_index(&self) -> Index {
+    pub fn last_index(&self) -> Index {
         self.states.last().expect("there is an initial state").0
     }
 

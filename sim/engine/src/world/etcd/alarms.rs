@@ -5,12 +5,12 @@
 //! So an alarm never becomes active again after its deactivation.
 
 use super::{
-    calls::{Method, brief},
+    calls::{Context, Method, brief},
     ensure,
     kv::revision_of,
     or_check_failure,
 };
-use crate::{subject::Random, world::World};
+use crate::{oracle::Oracle, subject::Random, world::World};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction,
@@ -31,6 +31,16 @@ impl World {
     /// The alarms in the latest state that any member has executed.
     fn active_alarms(&self) -> &BTreeSet<Alarm> {
         &self.model_check.model.state().alarms
+    }
+
+    /// A call is refused only for an alarm that was active during the call, even if its member lags.
+    pub(super) fn check_corrupt_alarm_was_active(&mut self, context: &Context) {
+        let states = self.model_check.states_during((context.executed_index, self.model_check.last_index()));
+        if !states.flat_map(|state| &state.alarms).any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            let Context { client, path, node, .. } = context;
+            let text = format!("c{client} calls {path} at {node}: refused for an alarm that was cleared before");
+            self.report_violation(Oracle::Model, text);
+        }
     }
 
     pub(super) fn use_alarms(&mut self, client: u8, random: &mut Random) {

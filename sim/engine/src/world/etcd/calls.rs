@@ -87,6 +87,8 @@ pub(super) struct Context {
     pub began_at: Time,
     /// The highest revision that any member had executed. A linearizable reply cannot be older.
     pub executed: i64,
+    /// The highest index that any member had executed.
+    pub executed_index: Index,
     /// The store was compacted at least up to this revision.
     pub compacted: i64,
     /// The member `node` had applied at least this index.
@@ -262,6 +264,7 @@ impl World {
             path: method.path,
             began_at: now,
             executed: self.executed_revision(),
+            executed_index: self.model_check.last_index(),
             compacted: self.etcd.compacted,
             applied: self.applied_index_at_member(connection),
             token: token.map(|(_, index)| index),
@@ -412,6 +415,9 @@ impl World {
             let has_only_quota = self.scenario.may_refuse_puts() && !self.scenario.workload.alarms;
             sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && text == NO_SPACE);
             sometimes!(self.outcome, EtcdCorruptAlarm, text == CORRUPT);
+            if text == CORRUPT {
+                self.check_corrupt_alarm_was_active(&context);
+            }
         }
         let is_denied = matches!(&reply, Err(Failure::Refused(text)) if is_denial(text));
         // In a run with users, every client except the administrator is a tenant. Only a tenant may be denied.
