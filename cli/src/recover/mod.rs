@@ -186,7 +186,7 @@ impl Disks {
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
         let why = match member_names(self.missing).as_str() {
             "" => "these disks are damaged".to_owned(),
-            missing => format!("the disks of {missing} were not given"),
+            missing => format!("the original disks of {missing} were not given"),
         };
         let lost_writes = self
             .last_written
@@ -271,8 +271,9 @@ fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missin
     let missing = missing.union(dead.iter().copied().collect());
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
-        "nothing was written. If the missing disks are lost for good, go on without them by running the command \
-         below. Their members must never come back, or there will be two clusters:\n  {} --accept-loss{dead}",
+        "nothing was written. A backup may have more than these disks. If the missing data is lost for good, go on \
+         without it by running the command below. The members of missing disks must never come back, or there will \
+         be two clusters:\n  {} --accept-loss{dead}",
         build_command(global, data, to)
     );
     CommandError::new(Exit::NotDone, message)

@@ -72,7 +72,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
     let (printed, exit_code) = run(&cluster, build_command);
     assert!(
-        exit_code == 4 && printed.contains("acknowledged writes may be missing, because the disks of n0,n1"),
+        exit_code == 4 && printed.contains("acknowledged writes may be missing, because the original disks of n0,n1"),
         "{printed}"
     );
     assert!(!cluster.root.path().join("recovered.ios").exists());
