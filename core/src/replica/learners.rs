@@ -60,7 +60,10 @@ impl Replica {
         }
         if !self.links.votes() {
             self.commits.note_commit_index(status.commit_index);
-            self.fetch_if_missing(turn, from);
+            // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
+            if status.commit_index > self.log.commit_index() {
+                self.fetch_if_missing(turn, from);
+            }
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
         let has_advanced = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
