@@ -297,12 +297,13 @@ impl FaultBudget {
     /// Records that a node has read its disk. If recovery found nothing missing, everything that the node ever
     /// acknowledged is there or superseded, so its disk is clean again. Returns false if recovery found damage on a
     /// clean disk.
-    pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered) -> bool {
+    pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered, has_unsynced_writes: bool) -> bool {
         self.damage_undetected.remove(id);
         let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
         let is_complete =
             has_base_state && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
-        if is_complete {
+        // Unsynced writes may hold the only intact copies of some records, and a power loss can remove them.
+        if is_complete && !has_unsynced_writes {
             self.mark_clean(id);
         }
         is_complete || self.allows_excess_damage || self.damaged.contains(id)

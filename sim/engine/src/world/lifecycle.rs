@@ -198,7 +198,7 @@ impl World {
                 if self.listener.is_some() {
                     self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
                 }
-                if !self.budget.record_recovery(id, &recovered) {
+                if !self.budget.record_recovery(id, &recovered, self.processes[position].disk.has_unsynced_writes()) {
                     let text = format!("{id} finds damage on a disk that is undamaged or fully repaired");
                     self.report_violation(Oracle::Recovery, text);
                 }

@@ -173,9 +173,9 @@ fn complete_recovery_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
-    assert!(budget.record_recovery(N0, &recovered_state(true)));
+    assert!(budget.record_recovery(N0, &recovered_state(true), false));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 knows that it lost something");
-    assert!(budget.record_recovery(N0, &recovered_state(false)));
+    assert!(budget.record_recovery(N0, &recovered_state(false), false));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
 }
 
@@ -185,12 +185,15 @@ fn reported_repair_marks_the_disk_clean() {
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
     budget.record_repair(N0);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 has not noticed the damage yet");
-    assert!(budget.record_recovery(N0, &recovered_state(true)) && budget.is_repairing(N0));
+    assert!(budget.record_recovery(N0, &recovered_state(true), false) && budget.is_repairing(N0));
     budget.record_repair(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
-    assert!(!budget.record_recovery(N0, &recovered_state(true)), "recovery must not find damage on a clean disk");
+    assert!(
+        !budget.record_recovery(N0, &recovered_state(true), false),
+        "recovery must not find damage on a clean disk"
+    );
 }
 
 #[test]
