@@ -1,6 +1,6 @@
 //! Gives a few settings a boundary value, in half of all generated scenarios ([`crate::coverage::limits`]).
 
-use super::draw::Draw;
+use super::{cluster::enlarge_blocks_for_short_log, draw::Draw};
 use crate::{
     coverage::limits::{CLUSTER, WORKLOAD},
     scenario::{Cluster, Scenario, Workload, fields::Record},
@@ -43,9 +43,7 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
     let journal = &mut options.journal;
     journal.segment_bytes = journal.segment_bytes.max(segment_bytes_min(journal.segment_records) + (4 << 10));
     options.length_bytes = options.length_bytes.max(u64::from(workload.value) * 4);
-    if options.length < 64 {
-        options.snapshot_block = options.snapshot_block.max(512);
-    }
+    enlarge_blocks_for_short_log(options);
 }
 
 /// The bytes that an etcd call adds to the history, on average.
