@@ -372,6 +372,10 @@ impl Replica {
         let leader = self
             .followed_leader
             .filter(|leader| *leader != self.me && (needs_repair_target || answering.contains(*leader)));
+        // After an empty answer another member is asked too, or a member that lags would be asked for ever.
+        let has_answered_empty = |node: &NodeId| ring_step(self.me, *node) == self.commits.ring_position;
+        let last_asked = last_asked.or_else(|| reachable.iter().find(has_answered_empty));
+        let answering = last_asked.map_or(answering, |node| answering.without(node));
         let next = || next_after(answering, last_asked).or_else(|| next_after(reachable, last_asked));
         if let Some(peer) = leader.or_else(next) {
             self.fetch_if_missing(turn, peer);
