@@ -150,23 +150,29 @@ impl World {
         }
     }
 
+    /// Records whether a member may admit a write in one of the known states of `applied_range`.
+    fn record_admissibility(&mut self, write: Option<WriteKey>, applied_range: (Index, Index)) {
+        let Some(key) = write else { return };
+        let Write { request, callers, .. } = &self.model_check.writes[&key];
+        let admits = |state: &State| match self.model_check.model.refusal(state, request) {
+            // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
+            // such a caller's write although the store is full.
+            Some(Refusal::Full { .. }) => {
+                callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
+            }
+            refusal => refusal.is_none(),
+        };
+        let is_admissible = self.model_check.states_during(applied_range).any(admits);
+        self.model_check.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
+    }
+
     fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {
         let applied_range = (start.applied, self.applied(id));
-        if let Some(key) = start.write {
-            let Write { request, callers, .. } = &self.model_check.writes[&key];
-            let admits = |state: &State| match self.model_check.model.refusal(state, request) {
-                // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
-                // such a caller's write although the store is full.
-                Some(Refusal::Full { .. }) => {
-                    callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
-                }
-                refusal => refusal.is_none(),
-            };
-            let is_admissible = self.model_check.states_during(applied_range).any(admits);
-            self.model_check.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
-        }
+        self.record_admissibility(start.write, applied_range);
         if applied_range.1 > self.model_check.last_index() {
             self.execute_batches(id, outputs)?;
+            // The member may have executed these batches before it saw the write.
+            self.record_admissibility(start.write, applied_range);
         }
         for output in outputs {
             if let Output::Reply { connection, response } = output {
