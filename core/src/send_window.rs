@@ -19,7 +19,7 @@
 //! - When both directions of a link are busy, the acknowledgements of each direction wait in the queue of the other:
 //!   the two *share* one round trip. Both send windows then permit the same delay, because otherwise the one with the
 //!   larger delay would starve the other. The base delay of a shared round trip does not expire, because a new sample
-//!   would include the other direction's queue.
+//!   would include the other direction's queue. Its other samples are noisy too: see [`SendWindow::update_rates`].
 //! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
 //!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
 //!   where other users can overtake it.
@@ -41,8 +41,9 @@ const INITIAL_WINDOW: u64 = 32 << 10;
 const PERIOD_TIMEOUTS: u64 = 4;
 /// One sample raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
 const RATE_GROWTH_DIVISOR: u64 = 4;
-/// The permitted delay of a shared round trip, as a multiple of the target delay.
-const SHARED_DELAY_FACTOR: u64 = 4;
+/// The permitted delay of a shared round trip is the election timeout divided by this number, but from two to four
+/// target delays. A longer delay suits distant peers, but every acceptance waits that long.
+const SHARED_DELAY_DIVISOR: u64 = 5;
 /// A short send window permits only the target delay divided by this number.
 const SHORT_DELAY_DIVISOR: u64 = 32;
 /// A send window is not shortened below this many bytes. The jitter of a disk may exceed the delay that a short send
@@ -55,6 +56,8 @@ const NANOS_PER_SECOND: u64 = Span::secs(1).0;
 pub(crate) struct SendWindow {
     /// The target queueing delay.
     target: Span,
+    /// The permitted delay of a shared round trip, unless the base delay needs more.
+    shared_delay: Span,
     period: Span,
     /// The largest send window in bytes.
     limit_max: u64,
@@ -71,6 +74,8 @@ pub(crate) struct SendWindow {
     bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
+    /// The last sample of a flight that did not wait behind this sender's other flights.
+    unqueued_delay: Span,
     /// Whether the round trip has been shared with the opposite direction since the base delay last expired.
     is_shared: bool,
     /// The send window is short until the first sample after this time.
@@ -92,12 +97,14 @@ impl SendWindow {
     pub fn new(target: Span, election_timeout: Span, limit_max: u64) -> Self {
         Self {
             target,
+            shared_delay: Span(election_timeout.0 / SHARED_DELAY_DIVISOR).clamp(target.times(2), target.times(4)),
             period: election_timeout.times(PERIOD_TIMEOUTS),
             limit_max,
             limit: INITIAL_WINDOW,
             rate: 0,
             bottleneck_rate: None,
             base: None,
+            unqueued_delay: Span::ZERO,
             is_shared: false,
             short_until: None,
             flights: VecDeque::new(),
@@ -156,9 +163,12 @@ impl SendWindow {
 
     /// Raises the base delay to two target delays, because acknowledgements now wait in another sender's queue. The
     /// next sample lowers it again if they do not wait that long.
+    ///
+    /// If a flight takes longer even without a queue, the base delay rises to that sample, up to four target delays.
+    /// Otherwise a large flight would always be alone, and the link would idle while its acknowledgement waits.
     pub fn raise_base_delay(&mut self) {
         if let Some((base, _)) = &mut self.base {
-            *base = (*base).max(self.target.times(2));
+            *base = (*base).max(self.unqueued_delay.clamp(self.target.times(2), self.target.times(4)));
         }
     }
 
@@ -205,10 +215,25 @@ impl SendWindow {
                 Some((delay, Time(now.0 - now.0 % self.period.0) + self.period))
             }
         };
+        if bytes_ahead < WINDOW_MIN {
+            self.unqueued_delay = delay;
+        }
         let total = bytes_ahead + bytes;
+        self.update_rates(total, delay);
+        self.limit = self.limit.max(2 * total).min(self.capacity());
+    }
+
+    /// Records that `total` bytes were in flight, and that the last of them was acknowledged after `delay`.
+    ///
+    /// A shared round trip lasts a little longer than permitted whenever the other direction is full. So a small flight
+    /// counts as late only at twice that delay. Otherwise it would shrink this send window to [`WINDOW_MIN`], and the
+    /// other direction would let it grow by only that much in each round trip. Acknowledgements also leave the other
+    /// queue in bursts, which inflates samples. So the rate of a shared round trip stays within the bottleneck rate.
+    fn update_rates(&mut self, total: u64, delay: Span) {
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         let loads_bottleneck = 2 * total >= self.limit;
-        self.rate = if loads_bottleneck || delay > self.permitted_delay() { rate } else { self.rate.max(rate) };
+        let is_late = delay > self.permitted_delay().times(if self.is_shared { 2 } else { 1 });
+        self.rate = if loads_bottleneck || is_late { rate } else { self.rate.max(rate) };
         let is_saturated = loads_bottleneck && delay.times(3) >= self.short_delay().unwrap_or(self.permitted_delay());
         self.bottleneck_rate = match self.bottleneck_rate {
             Some(old_rate) if rate > old_rate => {
@@ -216,7 +241,9 @@ impl SendWindow {
             }
             old_rate => is_saturated.then_some(rate).or(old_rate),
         };
-        self.limit = self.limit.max(2 * total).min(self.capacity());
+        if let Some(bottleneck_rate) = self.bottleneck_rate.filter(|_| self.is_shared) {
+            self.rate = self.rate.min(bottleneck_rate);
+        }
     }
 
     /// The permitted delay while the send window is short.
@@ -227,7 +254,7 @@ impl SendWindow {
     fn permitted_delay(&self) -> Span {
         let base = self.base.map_or(Span::ZERO, |(base, _)| base);
         if self.is_shared {
-            return self.target.times(SHARED_DELAY_FACTOR).max(base + self.target);
+            return self.shared_delay.max(base + self.target);
         }
         base + base.min(self.target.times(2)) + self.target
     }
@@ -335,6 +362,54 @@ mod tests {
         window.send(at(50), 2, INITIAL_WINDOW);
         window.acknowledge(at(55), 2);
         assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(40)));
+    }
+
+    /// A send window with a shared round trip, after one flight that filled it for 100 ms.
+    fn shared_window(election_timeout: Span) -> SendWindow {
+        let mut window = SendWindow::new(TARGET, election_timeout, 4 << 20);
+        window.send(Time::ZERO, 1, 100);
+        window.acknowledge(Time(1_000_000), 1);
+        window.share(Time(1_000_000));
+        window.send(Time(1_000_000), 2, INITIAL_WINDOW);
+        window.acknowledge(Time(101_000_000), 2);
+        window
+    }
+
+    #[test]
+    fn shared_round_trip_lasts_a_fifth_of_the_election_timeout_within_bounds() {
+        for (timeout, permitted) in [(100, 50), (300, 60), (500, 100), (5000, 100)] {
+            assert_eq!(shared_window(Span::millis(timeout)).permitted_delay(), Span::millis(permitted));
+        }
+    }
+
+    #[test]
+    fn shared_send_window_shrinks_only_if_a_small_flight_is_very_late() {
+        for (delay, capacity) in [(110, INITIAL_WINDOW + WINDOW_MIN), (250, 40 + WINDOW_MIN)] {
+            let (mut window, now) = (shared_window(Span::millis(500)), Time(101_000_000));
+            window.send(now, 3, 100);
+            window.acknowledge(now + Span::millis(delay), 3);
+            assert_eq!(window.capacity(), capacity, "after {delay} ms");
+        }
+    }
+
+    #[test]
+    fn one_fast_flight_raises_a_shared_send_window_by_a_quarter() {
+        let (mut window, now) = (shared_window(Span::millis(500)), Time(101_000_000));
+        window.send(now, 3, INITIAL_WINDOW);
+        window.acknowledge(now + Span::millis(10), 3);
+        assert_eq!(window.capacity(), INITIAL_WINDOW * 5 / 4 + WINDOW_MIN);
+    }
+
+    #[test]
+    fn two_large_flights_fit_if_delayed_acknowledgements_make_one_slow() {
+        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
+        window.send(Time::ZERO, 1, 100);
+        window.acknowledge(Time(1_000_000), 1);
+        window.send(Time(1_000_000), 2, 1 << 20);
+        window.acknowledge(Time(1_000_000) + TARGET.times(3), 2);
+        assert!(window.capacity() < 1 << 20);
+        window.raise_base_delay();
+        assert_eq!(window.capacity() >> 20, 2);
     }
 
     #[test]
