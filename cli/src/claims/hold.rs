@@ -221,7 +221,9 @@ impl Holder<'_> {
         let (mut is_lost, mut survivors) = (false, None);
         loop {
             match self.events.recv().expect("the holder has a sender") {
-                ClaimEvent::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
+                ClaimEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
+                    command.extend(self.deadline(&holding))
+                }
                 ClaimEvent::Report(Report::Retrying { why }) => self.report_retry(why),
                 ClaimEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);

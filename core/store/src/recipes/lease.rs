@@ -5,6 +5,10 @@
 //! always means the same lease, and a successful refresh proves that the lease and its keys have existed without
 //! interruption. A grant that the client has abandoned may still be executed later. That is harmless: the resulting
 //! lease has no keys, and expires.
+//!
+//! A refresh is due after each third of the TTL, even if the previous one is still pending. Each success counts from
+//! the time at which its own request was sent. So the lease survives refreshes that take almost two thirds of the
+//! TTL, up to the timeout of an attempt. A slower refresh times out, so pending refreshes cannot pile up.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -28,8 +32,7 @@ pub(super) struct LeaseKeeper {
     requests: Requests,
     /// The lease is held until this time. Zero before it is known to exist.
     valid_until: Time,
-    /// When the oldest unacknowledged refresh was sent.
-    unacknowledged_since: Option<Time>,
+    unconfirmed_at: Time,
     rng: ChaCha8Rng,
 }
 
@@ -56,7 +59,7 @@ impl LeaseKeeper {
             stage: LeaseStage::Grant,
             requests,
             valid_until: Time::ZERO,
-            unacknowledged_since: None,
+            unconfirmed_at: Time::NEVER,
             rng,
         }
     }
@@ -70,19 +73,23 @@ impl LeaseKeeper {
         self.valid_until
     }
 
-    /// The time at which a refresh will have gone unacknowledged for a whole refresh interval. From then on the lease
-    /// is reported as *unconfirmed*: still held, but at risk. `Time::NEVER` if no refresh is unacknowledged.
+    /// The time at which the next refresh will be overdue by a whole refresh interval. From then on the lease is
+    /// reported as *unconfirmed*: still held, but at risk. `Time::NEVER` before the lease is known to exist.
     pub fn unconfirmed_at(&self) -> Time {
-        self.unacknowledged_since.map_or(Time::NEVER, |sent_at| sent_at + self.refresh_interval())
+        self.unconfirmed_at
     }
 
     pub fn is_finished(&self) -> bool {
         self.stage == LeaseStage::Finished
     }
 
-    /// When [`LeaseKeeper::send_due`] next has work to do. `None` while a request is pending, and once finished.
+    /// When [`LeaseKeeper::send_due`] next has work to do. `None` if it awaits an outcome, and once finished.
     pub fn deadline(&self) -> Option<Time> {
-        self.requests.ready_at().filter(|_| !self.is_finished())
+        match (self.stage, self.requests.pending_since()) {
+            (LeaseStage::Finished, _) => None,
+            (LeaseStage::Refresh, Some(sent_at)) => Some(sent_at + self.refresh_interval()),
+            _ => self.requests.ready_at(),
+        }
     }
 
     /// Starts again with a new lease id, because the current lease does not exist or its id is already taken.
@@ -90,7 +97,7 @@ impl LeaseKeeper {
         self.lease = random_lease_id(&mut self.rng);
         self.stage = LeaseStage::Grant;
         self.valid_until = Time::ZERO;
-        self.unacknowledged_since = None;
+        self.unconfirmed_at = Time::NEVER;
         self.requests.abandon();
     }
 
@@ -98,7 +105,7 @@ impl LeaseKeeper {
     pub fn revoke(&mut self, now: Time) {
         if self.stage != LeaseStage::Grant {
             self.requests.abandon();
-        } else if !self.requests.is_pending() {
+        } else if self.requests.pending_since().is_none() {
             self.stage = LeaseStage::Finished;
             return;
         }
@@ -108,7 +115,7 @@ impl LeaseKeeper {
 
     /// Sends the next request if it is due.
     pub fn send_due(&mut self, context: &mut StepContext) {
-        if !self.requests.is_ready(context.now) {
+        if self.deadline().is_none_or(|deadline| context.now < deadline) {
             return;
         }
         let (lease, ttl) = (self.lease, self.ttl);
@@ -116,8 +123,7 @@ impl LeaseKeeper {
         let (operation, timeout) = match self.stage {
             LeaseStage::Grant => (Operation::Grant { lease, ttl }, self.refresh_interval()),
             LeaseStage::Refresh => {
-                self.unacknowledged_since.get_or_insert(context.now);
-                (Operation::Refresh { leases: List::new(&leases) }, self.refresh_interval())
+                (Operation::Refresh { leases: List::new(&leases) }, self.refresh_interval().times(2))
             }
             LeaseStage::Revoke(deadline) if context.now < deadline => {
                 (Operation::Revoke { lease }, deadline.since(context.now))
@@ -127,7 +133,7 @@ impl LeaseKeeper {
         self.requests.submit(context, ExecutionMode::Write, Bytes::from(encode_list(&[operation])), timeout);
     }
 
-    /// Processes an outcome if it belongs to the pending request. An error means that no lease can be obtained.
+    /// Processes an outcome if it belongs to a request of the lease. An error means that no lease can be obtained.
     pub fn complete(
         &mut self,
         context: &mut StepContext,
@@ -168,7 +174,7 @@ impl LeaseKeeper {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;
         self.valid_until = sent_at + Span(ttl.0 / 100).times(99);
-        self.unacknowledged_since = None;
+        self.unconfirmed_at = sent_at + self.refresh_interval().times(2);
         self.requests.wait_until(sent_at + self.refresh_interval());
     }
 

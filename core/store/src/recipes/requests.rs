@@ -1,8 +1,9 @@
-//! Helpers for recipes: sending one request at a time, keeping one watch open, and classifying outcomes.
+//! Helpers for recipes: sending a sequence of requests, keeping one watch open, and classifying outcomes.
 
 use super::{RecipeOutput, Report};
 use crate::{BriefReply, ExecutionError, Reply, Watch};
 use alloc::{
+    collections::BTreeMap,
     string::{String, ToString},
     vec::Vec,
 };
@@ -31,12 +32,14 @@ impl StepContext<'_> {
     }
 }
 
-/// A sequence of requests. The next one is sent when the previous one has completed.
+/// A sequence of requests. The next one is sent when the previous one has completed, or supersedes it.
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
     last_id: OperationId,
     /// When the pending request was sent. `None` if no request is pending.
     pending_since: Option<Time>,
+    /// When the earlier requests were sent that have no outcome yet. Each is forgotten once a later one is answered.
+    superseded: BTreeMap<OperationId, Time>,
     /// Nothing is sent before this time.
     not_before: Time,
 }
@@ -45,7 +48,7 @@ impl Requests {
     /// `parity` is 0 for even request ids and 1 for odd ones. A recipe may have two sequences, and gives them different
     /// parities so that their ids never collide.
     pub fn new(parity: u64) -> Self {
-        Self { last_id: OperationId(parity), pending_since: None, not_before: Time::ZERO }
+        Self { last_id: OperationId(parity), pending_since: None, superseded: BTreeMap::new(), not_before: Time::ZERO }
     }
 
     /// When the next request may be sent. `None` while a request is pending.
@@ -57,8 +60,8 @@ impl Requests {
         self.ready_at().is_some_and(|ready_at| ready_at <= now)
     }
 
-    pub fn is_pending(&self) -> bool {
-        self.pending_since.is_some()
+    pub fn pending_since(&self) -> Option<Time> {
+        self.pending_since
     }
 
     /// Sends nothing before this time.
@@ -66,33 +69,40 @@ impl Requests {
         self.not_before = time;
     }
 
-    /// Ignores the outcome of the pending request, and lets the next one be sent at once.
+    /// Ignores the outcomes of all earlier requests, and lets the next one be sent at once.
     pub fn abandon(&mut self) {
         self.pending_since = None;
+        self.superseded.clear();
         self.not_before = Time::ZERO;
     }
 
-    /// Sends a request. This attempt times out after `timeout` or [`ATTEMPT_TIMEOUT`], whichever is shorter.
+    /// Sends a request. This attempt times out after `timeout` or [`ATTEMPT_TIMEOUT`], whichever is shorter. It
+    /// supersedes the pending request, if there is one.
     pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
+        if let Some(sent_at) = self.pending_since.replace(context.now) {
+            self.superseded.insert(self.last_id, sent_at);
+        }
         self.last_id.0 += 2;
-        self.pending_since = Some(context.now);
         let deadline = context.now + timeout.min(ATTEMPT_TIMEOUT);
         context.out.push(RecipeOutput::Submit { request: self.last_id, execution_mode, payload, deadline });
     }
 
-    /// Completes the pending request if `request` is its id. Returns the time at which it was sent, and the answer.
+    /// Completes `request` if it is pending or superseded. Returns the time at which it was sent, and the answer.
     pub fn complete<'a>(
         &mut self,
         context: &mut StepContext,
         request: OperationId,
         outcome: &'a Outcome,
     ) -> Option<(Time, Answer<'a>)> {
-        let sent_at = self.pending_since.take_if(|_| request == self.last_id)?;
+        let sent_at =
+            self.pending_since.take_if(|_| request == self.last_id).or_else(|| self.superseded.remove(&request))?;
         let answer = Answer::of(outcome);
         self.not_before = Time::ZERO;
         if let Answer::Failed { why, .. } = &answer {
             self.not_before = sent_at + RETRY_DELAY;
             context.report(Report::Retrying { why: why.clone() });
+        } else {
+            self.superseded.retain(|id, _| *id > request);
         }
         Some((sent_at, answer))
     }

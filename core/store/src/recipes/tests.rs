@@ -319,22 +319,68 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_answer_and_is_lost_at_expiry() {
     harness.start(claim(None, 1)).answer_all(0).clear();
     harness.wake(0).answer(0).wake(0).wake(0).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
         > a wakes at 3s
-          Write until 6s: refresh
+          Write until 8s: refresh
         > a gets an answer
           held until 11910ms
         > a wakes at 6s
-          Write until 9s: refresh
+          Write until 11s: refresh
         > a wakes at 9s
           unconfirmed until 11910ms
+          Write until 14s: refresh
         > a gets no answer
           Retrying { why: "it was sent, but no answer came in time" }
-          Write until 12s: refresh
         > a wakes at 11910ms
           Ended(Lost)
           Write until 16910ms: revoke
         > a gets an answer
         > a gets an answer
           finished
+    "#]]);
+}
+
+#[test]
+fn slow_refresh_counts_from_its_own_send_time() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).answer_all(0).clear();
+    harness.wake(0).wake(0).answer(0).wake(0).answer(0).answer(0).check(expect![[r#"
+        > a wakes at 3s
+          Write until 8s: refresh
+        > a wakes at 6s
+          unconfirmed until 8910ms
+          Write until 11s: refresh
+        > a gets an answer
+          held until 11910ms
+        > a wakes at 9s
+          unconfirmed until 11910ms
+          Write until 14s: refresh
+        > a gets an answer
+          held until 14910ms
+        > a gets an answer
+          held until 17910ms
+    "#]]);
+}
+
+#[test]
+fn overtaken_refresh_does_not_shorten_the_lease() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).answer_all(0).wake(0).wake(0).clear();
+    harness.clients[0].requests.reverse();
+    harness.answer_all(0).wake(0).check(expect![[r#"
+        > a gets an answer
+          held until 14910ms
+        > a gets an answer
+        > a wakes at 9s
+          Write until 14s: refresh
+    "#]]);
+}
+
+#[test]
+fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).lose_answer(0, true).wake(0).wake(0).wake(0).clear();
+    harness.lose_answer(0, false).check(expect![[r#"
+        > a gets no answer
+          Retrying { why: "it was sent, but no answer came in time" }
     "#]]);
 }
 
@@ -347,7 +393,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a gets no answer
           Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
-          Write until 3020ms: refresh
+          Write until 5020ms: refresh
         > a gets an answer
           held until 8930ms
     "#]]);
@@ -358,7 +404,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a gets no answer
           Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
-          Write until 3020ms: refresh
+          Write until 5020ms: refresh
         > a gets an answer
           Write until 3020ms: grant 9s
         > a gets an answer
@@ -427,7 +473,7 @@ fn waiter_requeues_after_lease_expiry() {
     harness.change(Operation::Revoke { lease }).clear();
     harness.wake(1).answer_all(1).check(expect![[r#"
         > b wakes at 3s
-          Write until 6s: refresh
+          Write until 8s: refresh
         > b gets an answer
           end the watch
           Write until 6s: grant 9s
@@ -653,19 +699,19 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
     }
     harness.check(expect![[r#"
         > a wakes at 3s
-          Write until 6s: refresh
+          Write until 8s: refresh
         > a gets: not done
           Retrying { why: "e3 belongs to cluster 7" }
         > a wakes at 3020ms
-          Write until 6020ms: refresh
+          Write until 8020ms: refresh
         > a gets an answer
           held until 11930ms with token 2
         > b wakes at 3s
-          Write until 6s: refresh
+          Write until 8s: refresh
         > b gets: not done
           Retrying { why: "e3 belongs to cluster 7" }
         > b wakes at 3020ms
-          Write until 6020ms: refresh
+          Write until 8020ms: refresh
         > b gets an answer
     "#]]);
 }
