@@ -7,7 +7,7 @@
 //! lease has no keys, and expires.
 //!
 //! A refresh is due after each third of the TTL, even if the previous one is still pending. Each success counts from
-//! the time at which its own request was sent. So the lease survives refreshes that take almost two thirds of the
+//! the time at which its own request was sent. So the lease survives commits that take almost two thirds of the
 //! TTL, up to the timeout of an attempt. A slower refresh times out, so pending refreshes cannot pile up.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
