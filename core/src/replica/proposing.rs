@@ -115,8 +115,14 @@ impl Replica {
             Some(Next::Change)
         } else if self.batch_ready_at(leader, now).is_some_and(|at| at <= now) {
             Some(Next::Queued)
+        } else if !tick_due() {
+            None
+        } else if self.requests.ready_at(&self.options, now, false).is_some_and(|at| at <= now) {
+            // Requests that only wait for a sync replace the tick. Otherwise they would starve on a disk whose syncs
+            // take longer than the time between two ticks.
+            Some(Next::Queued)
         } else {
-            tick_due().then_some(Next::Tick)
+            Some(Next::Tick)
         }
     }
 
