@@ -277,7 +277,7 @@ impl<'a> Operation<'a> {
 
     /// Whether the operation must be the only one in its request, because it concerns the store as a whole rather than
     /// keys.
-    pub(super) fn must_be_alone(&self) -> bool {
+    pub(crate) fn must_be_alone(&self) -> bool {
         use Operation::{Alarm, Auth, Compact, Grant, Leases, RaiseRevision, Refresh, Revoke, ShowLease};
         matches!(
             self,

@@ -69,7 +69,12 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         for operation in operations {
             execution.operation_count += 1;
-            match operation.ok_or(ExecutionError::Malformed)? {
+            let operation = operation.ok_or(ExecutionError::Malformed)?;
+            // A rollback restores only keys. `check` refuses such a request, but `apply` must survive any bytes.
+            if operation.must_be_alone() && (execution.operation_count > 1 || operations.into_iter().nth(1).is_some()) {
+                return Err(ExecutionError::Malformed);
+            }
+            match operation {
                 Operation::Put(put) => self.put(execution, put, writer)?,
                 Operation::If { compares, then, otherwise } => {
                     let succeeded = self.all_hold(compares, writer)?;

@@ -626,6 +626,10 @@ fn malformed_requests_are_rejected() {
     ] {
         assert_eq!(List::<Operation<'_>>::new(&encode(&[single]).unwrap()).items().collect::<Vec<_>>(), [single]);
         assert_eq!(encode(&[single, GET]), Err(BadRequest::NotAlone(single.name())));
+        for unchecked in [[single, GET], [GET, single]] {
+            let reply = Harness::default().run_encoded(&encode_list(&unchecked));
+            assert_eq!(show(&reply), "refused: the bytes are not a request of the store");
+        }
     }
     assert_eq!(encode(&[]), Err(BadRequest::Empty));
     assert_eq!(encode(&[GET; OPERATIONS_MAX + 1]), Err(BadRequest::TooManyOperations));
