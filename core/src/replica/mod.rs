@@ -168,8 +168,8 @@ pub struct Replica {
     /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
     /// there is a leader.
     fetched_batches: BTreeMap<Index, Batch>,
-    /// Number of this node's candidacies that have timed out since it last heard from a leader.
-    candidacy_timeouts: u32,
+    /// Number of this node's slow candidacies that have failed since it last heard from a leader.
+    slow_candidacies: u32,
     /// Whether this node has skipped an election since it last heard from a leader. A node that is far behind skips
     /// one election, because another member may lag less.
     has_skipped_election: bool,
@@ -250,7 +250,7 @@ impl Replica {
             bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),
-            candidacy_timeouts: 0,
+            slow_candidacies: 0,
             has_skipped_election: false,
             progress: LeaderProgress::new(now),
             timers,
@@ -617,12 +617,15 @@ impl Replica {
             (self.last_contact, self.disconnected_at) = (turn.now, None);
             self.bulk_contact_until = turn.now + self.bulk_grace_period();
             self.end_election();
+        } else if is_higher {
+            self.count_failed_candidacy(turn.now);
         }
         if is_higher || leader.is_some() {
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(turn, StepDown::HigherView);
             }
-            self.reset_election_timer(turn);
+            // With a known leader, there is no backoff.
+            self.extend_candidacy(turn);
         }
     }
 
@@ -682,7 +685,7 @@ impl Replica {
     /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self) {
-        (self.candidacy_timeouts, self.has_skipped_election) = (0, false);
+        (self.slow_candidacies, self.has_skipped_election) = (0, false);
         if !self.fetched_batches.is_empty() {
             self.fetched_batches.clear();
         }

@@ -117,7 +117,7 @@ impl Replica {
         if view != self.promised {
             return turn.ignore(Ignored::OldView);
         }
-        self.reset_election_timer(turn);
+        self.extend_candidacy(turn);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
             && self.log.evicted(first).is_some()
         {

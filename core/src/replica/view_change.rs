@@ -84,7 +84,7 @@ use alloc::{
 };
 use core::mem;
 
-/// The timeout of a candidacy doubles up to this many times.
+/// The election timeout doubles up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 /// A follower ignores a client's suggestion until its leader has been silent for this many heartbeats.
@@ -165,8 +165,8 @@ impl Replica {
     /// the link to the leader broke, or when the last election attempt failed.
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
+            self.count_failed_candidacy(turn.now);
             self.become_follower(turn, StepDown::TimedOut);
-            self.candidacy_timeouts = (self.candidacy_timeouts + 1).min(BACKOFF_DOUBLINGS_MAX);
         }
         self.reset_election_timer(turn);
         // Clients must not be referred to a leader that has gone silent.
@@ -208,7 +208,7 @@ impl Replica {
     pub fn election_suggested(&mut self, turn: &mut Turn) {
         let timeout = match self.followed_leader {
             Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
-            None => self.options.election_timeout,
+            None => self.options.election_timeout + self.backoff(),
         };
         let heeded = self.is_running()
             && matches!(self.role, Role::Follower)
@@ -378,12 +378,26 @@ impl Replica {
         self.withheld.push(turn.journal, || Effect::Candidacy { view });
     }
 
-    /// Restarts the timeout of the candidacy. The timeout doubles with each candidacy that timed out, so that elections
-    /// finish no matter how slow links and disks are.
+    /// Restarts the timeout of a candidacy: this node's own, or the one to which it has promised.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
-        let backoff = self.options.election_timeout.times((1 << self.candidacy_timeouts) - 1);
-        self.timers[Timer::Election] = self.timers[Timer::Election] + backoff;
+        self.timers[Timer::Election] = self.timers[Timer::Election] + self.backoff();
+    }
+
+    /// Called when this node's candidacy, if it has one, times out or is preempted. A quick failure is no sign of slow
+    /// links or disks, and jitter resolves it. So it does not count, and failovers stay fast.
+    pub(super) fn count_failed_candidacy(&mut self, now: Time) {
+        if let Role::Candidate(candidate) = &self.role
+            && now.since(candidate.since).times(2) >= self.options.election_timeout
+        {
+            self.slow_candidacies = (self.slow_candidacies + 1).min(BACKOFF_DOUBLINGS_MAX);
+        }
+    }
+
+    /// The extra wait that doubles the election timeout with each slow candidacy that failed. It applies to a
+    /// candidate, and to a member that waits for another candidate, which it would otherwise preempt for ever.
+    fn backoff(&self) -> Span {
+        self.options.election_timeout.times((1 << self.slow_candidacies) - 1)
     }
 
     pub(super) fn candidacy_durable(&mut self, turn: &mut Turn, view: View) {
@@ -609,7 +623,7 @@ impl Replica {
         let chunk = self.promise_chunk(turn, view, first);
         if turn.at_limit(Limit::PromiseEntries, chunk.to < chunk.end) {
             // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
-            self.reset_election_timer(turn);
+            self.extend_candidacy(turn);
         }
         let message = PeerMessage::Promise(Box::new(chunk));
         self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
@@ -658,9 +672,10 @@ impl Replica {
             }
             Role::Candidate(_) => {
                 // Retry with a higher view soon, but not at once: the holder of that promise may be about to lead.
+                self.count_failed_candidacy(turn.now);
                 self.become_follower(turn, StepDown::HigherPromise);
-                self.timers[Timer::Election] =
-                    turn.now + self.options.heartbeat + jitter(turn.rng, self.options.election_timeout);
+                let pause = self.options.heartbeat + jitter(turn.rng, self.options.election_timeout);
+                self.timers[Timer::Election] = turn.now + pause + self.backoff();
             }
             Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unasked),
         }
