@@ -13,38 +13,52 @@ use iosdb_core::{
     NodeId,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
-use std::collections::VecDeque;
+use iosdb_net::clock::Clock;
+use std::time::Duration;
 
-/// Sends `request` to the leader. Returns the leader's endpoint and its answer.
+/// The pause before the members are asked again during an election.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sends `request` to the leader. Returns the leader's endpoint and its answer. While members answer but none leads,
+/// the search is repeated until the timeout. That is safe, because a refused request has no effect.
 pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
-    let mut candidates: VecDeque<String> = endpoints(global)?.into();
-    let cluster = find_cluster(candidates.make_contiguous(), tls().as_ref(), global.timeout);
-    let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
-    let (mut tried_endpoints, mut errors) = (Vec::new(), Vec::new());
-    while let Some(endpoint) = candidates.pop_front() {
-        if tried_endpoints.contains(&endpoint) {
-            continue;
-        }
-        match ask_member(cluster, at(endpoint.as_str()), request, global.timeout) {
-            Ok(ClientResponse::Refused {
-                refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady), ..
-            }) => {
-                if let Refusal::NotLeader { leader: Some(leader) } = refusal {
-                    candidates.extend(client_address(&endpoint, leader, global));
+    let mut clock = Clock::default();
+    let deadline = clock.now() + global.timeout;
+    let not_found = |why: String| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}"));
+    let mut candidates = endpoints(global)?;
+    let cluster = find_cluster(&candidates, tls().as_ref(), global.timeout);
+    let cluster = cluster.map_err(|why| not_found(why.to_string()))?;
+    loop {
+        let (mut errors, mut has_answer) = (Vec::new(), false);
+        // Each candidate that was tried has left one error.
+        while let Some(endpoint) = candidates.get(errors.len()).cloned() {
+            match ask_member(cluster, at(endpoint.as_str()), request, global.timeout) {
+                Ok(ClientResponse::Refused {
+                    refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady),
+                    ..
+                }) => {
+                    if let Refusal::NotLeader { leader: Some(leader) } = refusal {
+                        let address = client_address(&endpoint, leader, global);
+                        candidates.extend(address.filter(|address| !candidates.contains(address)));
+                    }
+                    has_answer = true;
+                    errors.push(format!("{endpoint}: {refusal}"));
                 }
-                errors.push(format!("{endpoint}: {refusal}"));
-            }
-            Ok(response) => return Ok((endpoint, response)),
-            Err(AskError::NotDelivered(error)) => errors.push(format!("{endpoint}: {error}")),
-            // The command may have taken effect, so it is not retried: another member could execute it a second time.
-            Err(AskError::NoAnswer(error)) => {
-                let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
-                return Err(CommandError::new(Exit::Unknown, why));
+                Ok(response) => return Ok((endpoint, response)),
+                Err(AskError::NotDelivered(error)) => errors.push(format!("{endpoint}: {error}")),
+                // The command may have taken effect, so it is not retried: another member could execute it again.
+                Err(AskError::NoAnswer(error)) => {
+                    let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
+                    return Err(CommandError::new(Exit::Unknown, why));
+                }
             }
         }
-        tried_endpoints.push(endpoint);
+        if !has_answer || clock.now() >= deadline {
+            return Err(not_found(errors.join("; ")));
+        }
+        #[expect(clippy::disallowed_methods, reason = "a command that only waits for an election")]
+        std::thread::sleep(RETRY_INTERVAL);
     }
-    Err(CommandError::new(Exit::Unreachable, format!("no leader was found; {}", errors.join("; "))))
 }
 
 /// The client address of `node`, as the member at `endpoint` knows it.

@@ -453,6 +453,26 @@ fn a_command_transfers_the_leadership() {
 }
 
 #[test]
+fn transfer_waits_for_an_election_until_the_timeout() {
+    let mut cluster = Cluster::start(3, "");
+    let leader = cluster.leader();
+    let [survivor, follower] = [1, 2].map(|offset| (leader + offset) % 3);
+    [follower, leader].into_iter().for_each(|id| cluster.kill(id));
+    let output = cluster.command(&["transfer", "--timeout", "300ms"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
+
+    let requests = |cluster: &Cluster| cluster.log(survivor).matches("administration answered").count();
+    let before = requests(&cluster);
+    let mut transfer = cluster.command(&["transfer", "--timeout", "30s"]);
+    let transfer = transfer.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("the survivor refuses the transfer", || requests(&cluster) > before);
+    [follower, leader].into_iter().for_each(|id| cluster.start_member(id));
+    // The request reaches the new leader. In its first moments, that leader refuses transfers: exit code 4.
+    let output = transfer.wait_with_output().unwrap();
+    assert!(matches!(output.status.code(), Some(0 | 4)), "{output:?}");
+}
+
+#[test]
 fn the_read_mode_decides_which_member_answers() {
     for (settings, expected_stdout) in [("[node]\nparticipant_read = true\n", "v\n"), ("", "")] {
         let cluster = Cluster::start(3, settings);

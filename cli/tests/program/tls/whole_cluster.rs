@@ -41,9 +41,10 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
         "status",
         "health --wait",
         "member ls",
+        // A change of settings causes an election, and a leader refuses transfers in its first moments.
+        "transfer",
         "cluster set window=32",
         "cluster show",
-        "transfer",
         "backup state.ios",
         "export >keys",
         "delete a",
