@@ -253,6 +253,10 @@ impl Ghost {
         member.volatile.promised.unwrap_or(View::ZERO).max(member.promised)
     }
 
+    pub fn has_durable_promise(&self, node: NodeId) -> bool {
+        self.members[usize::from(node.0)].promised > View::ZERO
+    }
+
     /// The view of the latest durable acceptance of `node` at `index`.
     pub fn last_accepted_view(&self, node: NodeId, index: Index) -> Option<View> {
         self.log.accepted(node, index, VIEW_MAX).map(|(view, _)| view)
@@ -272,8 +276,7 @@ impl Ghost {
 
     /// Whether `incarnation` is the latest durable incarnation of a member, and the member has made a durable promise.
     pub fn is_incarnation_durable(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let member = &self.members[usize::from(node.0)];
-        member.promised > View::ZERO && member.incarnation == incarnation
+        self.has_durable_promise(node) && self.members[usize::from(node.0)].incarnation == incarnation
     }
 
     /// Saves a member's state when its disk is copied or starts to lie about syncs, because the disk might later roll

@@ -35,7 +35,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
-use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Span, Time, View};
+use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Span, Time};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;
@@ -126,12 +126,12 @@ impl World {
         }
     }
 
-    /// Whether the cluster is known to be bootstrapped. This is true if a stable member has promised a view, because
-    /// members promise views only after the bootstrap.
+    /// Whether a running stable member has a durable promise. Members promise views only after the bootstrap, and after
+    /// a restart only such a promise proves that the bootstrap was complete.
     pub(super) fn is_bootstrapped(&self) -> bool {
-        let stable = self.budget.stable_members();
-        let mut nodes = stable.iter().filter_map(|id| self.processes[usize::from(id.0)].node.as_ref());
-        nodes.any(|node| node.status().view > View::ZERO)
+        let Some(ghost) = &self.ghost else { return false };
+        let is_running = |id: NodeId| self.processes[usize::from(id.0)].is_running();
+        self.budget.stable_members().iter().any(|id| is_running(id) && ghost.has_durable_promise(id))
     }
 
     fn heal_nodes(&mut self, nodes: NodeSet) {

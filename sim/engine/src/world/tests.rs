@@ -290,6 +290,16 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
 }
 
 #[test]
+fn no_disk_is_lost_before_the_first_promise_is_durable() {
+    // n1 is the first candidate. If the power loss undoes its promise, the bootstrap needs n2's disk again.
+    for loss in ["wipe n2", "replace n2 for=1ms"] {
+        let faults = format!("when n1 promises {loss}\nwhen n1 promises crash all power for=10ms");
+        let outcome = run_plan(&format!("liveness core=n0,n1 within=20s\n{faults}"));
+        assert_eq!((outcome.violation, outcome.fired), (None, vec![false, true]), "{loss}");
+    }
+}
+
+#[test]
 fn detects_start_from_rejected_old_copy() {
     let (mut world, n0) = started_world();
     world.stop(n0, false, None);
