@@ -21,7 +21,7 @@ use super::{
     segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, slot_offset},
 };
 use crate::{
-    ids::{DiskNonce, Index, View},
+    ids::{DiskNonce, Incarnation, Index, View},
     interface::{FileId, ReadDisk},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -110,9 +110,7 @@ pub(super) fn read_log(
     for segment in &segments {
         readable.extend(open_segment(disk, files, identity.nonce, *segment)?.map(|opened| (*segment, opened)));
     }
-    // Each incarnation creates the segments that it lists. An older file under the newest number is an unused spare
-    // that has come back in place of its replacement. The replacement is missing, with everything it acknowledged.
-    readable.retain(|segment, opened| *segment < newest || opened.header.incarnation >= identity.incarnation);
+    drop_outdated(&mut readable, newest, identity.incarnation);
     let (mut record_count, mut previous_end) = (None, None);
     for segment in segments {
         let following = |distance| readable.get(&segment.checked_add(distance)?);
@@ -137,6 +135,23 @@ pub(super) fn read_log(
     }
     tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
     Ok(tail)
+}
+
+/// Drops each old file that has come back in place of its replacement, such as an unused spare. The replacement is
+/// missing, with everything it acknowledged.
+///
+/// Each incarnation creates the segments that it lists, and lists at least one. So the newest segment belongs to the
+/// identity's `incarnation`, and any other is at most one incarnation older than its successor. The second rule keeps a
+/// file dropped at later openings, when it is no longer the newest.
+fn drop_outdated(readable: &mut BTreeMap<u64, OpenSegment>, newest: u64, incarnation: Incarnation) {
+    let creators: BTreeMap<u64, u64> =
+        readable.iter().map(|(segment, opened)| (*segment, opened.header.incarnation.0)).collect();
+    readable.retain(|segment, opened| {
+        if *segment == newest {
+            return opened.header.incarnation >= incarnation;
+        }
+        creators.get(&(segment + 1)).is_none_or(|next| next.saturating_sub(1) <= opened.header.incarnation.0)
+    });
 }
 
 /// The last segment after `newest` that has been in use. Such a segment proves that the identity has lost an update.

@@ -436,6 +436,28 @@ fn an_identity_from_before_the_newest_used_segment_is_refused() {
     }
 }
 
+/// The old file comes from a copy of the directory, in which it began an incarnation. Its cut must never apply, because
+/// it would drop a record of the preceding segment that the first opening has found.
+#[test]
+fn an_outdated_segment_stays_dropped_when_it_is_no_longer_the_newest() {
+    let options = options(4, 4096);
+    let mut copy = Harness::open_until_ready(Disk::formatted(), &options);
+    copy.append_in_rounds((1..=5).map(|index| accepted(1, index)));
+    copy.run_until_idle();
+    let outdated = copy.reopen(&options).disk.files.remove(&FileId::Segment(3)).expect("the second start creates it");
+
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options).reopen(&options);
+    harness.append_in_rounds((1..=2).map(|index| accepted(1, index)));
+    harness.run_until_idle();
+    harness = harness.reopen(&options);
+    assert_eq!(harness.journal.identity.stored.newest_segment, 3);
+    harness.disk.files.insert(FileId::Segment(3), outdated);
+    for opening in 1..=3 {
+        harness = harness.reopen(&options);
+        assert_eq!((harness.recovered.loss, harness.recovered.entries.len()), (true, 2), "opening {opening}");
+    }
+}
+
 /// An eager seal writes a record's id slot before the record is acknowledged. Here the record is overwritten with zeros
 /// right after the acknowledgement, and then the power fails.
 #[test]
