@@ -415,11 +415,7 @@ impl Journal {
         let mut fold = Fold::new(stored_seal.map_or(Index::ZERO, |seal| seal.index), replay);
         let tail = recovery::read_log(disk, &files, &identity.stored, may_vote, &mut fold)?;
         let opened = &mut identity.stored.identity;
-        // A record may have a view of a later epoch than the identity's epoch, if the node crashed while entering that
-        // epoch. Nothing was promised in that epoch yet.
-        if tail.promised.epoch() == opened.promised.epoch() {
-            opened.promised = opened.promised.max(tail.promised);
-        }
+        opened.promised = opened.promised.max(tail.promised);
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
         let (recovered, locations, barrier) = fold.finish(opened.clone(), snapshot);
         // A member accepts entries of an epoch only after its identity records that epoch.

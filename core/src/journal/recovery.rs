@@ -83,7 +83,7 @@ pub(super) struct Tail {
     pub(super) previous_records: Option<u32>,
     /// The surviving records from `cut` onward, in order.
     pub(super) items: Vec<StoredRecord>,
-    /// The highest promise in any header or slot.
+    /// The highest promise of the identity's epoch in any header or slot.
     pub(super) promised: View,
     /// The segments read, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
@@ -103,8 +103,8 @@ pub(super) fn read_log(
         return Err(JournalError::IdentityOutdated);
     }
     let (oldest, newest) = (*oldest_segment, unlisted.unwrap_or(*newest_segment));
-    let mut tail =
-        Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
+    let promised = View::first_of(identity.promised.epoch());
+    let mut tail = Tail { cut: 0, previous_records: None, items: Vec::new(), promised, segments: Vec::new() };
     // Each header is read once, because a second read might return a different result.
     let (segments, mut readable) = (segments(files, oldest, newest), BTreeMap::new());
     for segment in &segments {
@@ -267,7 +267,8 @@ fn read_segment(
         fold.begin_incarnation(segment, begin.copies);
     }
     let mut tail_records = Vec::new();
-    let mut reader = SegmentReader::new(disk, opened, end);
+    let promised = max_in_epoch(tail.promised, opened.header.promised);
+    let mut reader = SegmentReader { promised, ..SegmentReader::new(disk, opened, end) };
     let (mut highest_index, last_seal_start) = (Index::ZERO, reader.read_table());
     let records = reader.read(|ordinal, item, intact_header| {
         highest_index = highest_index.max(item.index().unwrap_or(Index::ZERO));
@@ -279,9 +280,15 @@ fn read_segment(
     });
     tail.cut = last_seal_start;
     tail.items.extend(tail_records);
-    tail.promised = tail.promised.max(opened.header.promised).max(reader.promised);
+    tail.promised = reader.promised;
     tail.segments.last_mut().expect("the caller has added this segment").1 = highest_index;
     records
+}
+
+/// The higher of two promises, within the epoch of `promised`. A header has a later epoch than the identity if the node
+/// crashed while entering that epoch. Nothing was promised in that epoch yet.
+fn max_in_epoch(promised: View, in_header: View) -> View {
+    if in_header.epoch() == promised.epoch() { promised.max(in_header) } else { promised }
 }
 
 struct SegmentReader<'a> {
@@ -471,7 +478,7 @@ impl<'a> SegmentReader<'a> {
             SegmentEnd::Exactly(_) | SegmentEnd::Lost | SegmentEnd::Open => header.round_first,
         };
         self.durable_records = self.durable_records.max(durable_count);
-        self.promised = self.promised.max(header.promised);
+        self.promised = max_in_epoch(self.promised, header.promised);
     }
 }
 

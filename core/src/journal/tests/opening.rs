@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     ids::{ClusterId, Epoch, Incarnation, OpId},
+    journal::EnteredEpoch,
     message::SnapshotSeal,
 };
 use alloc::string::{String, ToString};
@@ -138,6 +139,21 @@ fn promise_is_recovered_from_log_if_identity_is_outdated() {
         disk.write(FileId::Segment(1), offset, &[0x55; 256]);
         assert_eq!(Harness::open(disk, &options).recovered.identity.promised, view(7));
     }
+}
+
+/// The node crashes while it enters an epoch. Its last records are durable, but neither update of the identity is.
+#[test]
+fn promise_is_recovered_from_log_despite_a_record_of_a_later_epoch() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let old = harness.disk.files[&FileId::Identity].clone();
+    harness.journal.promise(view(7));
+    harness.append_in_rounds([accepted(7, 1)]);
+    let entered = EnteredEpoch { first: Index(2), draft: Default::default(), disks: Vec::new(), is_removed: false };
+    harness.journal.enter(View::first_of(Epoch(1)), entered);
+    harness.append_in_rounds([accepted(7, 2)]);
+    harness.disk.files.insert(FileId::Identity, old);
+    assert_eq!(Harness::open(harness.disk, &options).recovered.identity.promised, view(7));
 }
 
 #[test]
