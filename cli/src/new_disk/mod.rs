@@ -159,6 +159,7 @@ impl NewDisk {
     /// this disk is a voter.
     pub fn become_voter(self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
+        let mut was_linked = false;
         loop {
             pause(POLL_INTERVAL);
             let own_status = match ask_status(at(self.address.as_str()), self.global.timeout) {
@@ -171,13 +172,14 @@ impl NewDisk {
                     continue;
                 }
             };
+            was_linked |= own_status.leader.is_some() || own_status.reachable.iter().any(|member| *member != self.id);
             match own_status.role {
-                Role::Bootstrapping if self.has_peer_tls => {
+                Role::Learner if was_linked => {}
+                Role::Learner if self.has_peer_tls => {
                     wait_log.log(NOT_ADMITTED.to_owned());
                     continue;
                 }
-                Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
-                Role::Learner => {}
+                Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping => continue,
                 _ => break,
             }
             let result = match self.condition {

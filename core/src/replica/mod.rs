@@ -557,8 +557,8 @@ impl Replica {
     /// The role as shown in the node's status.
     pub fn role(&self) -> message::Role {
         match &self.role {
-            _ if !self.is_running() => message::Role::Bootstrapping,
             _ if !self.links.votes() => message::Role::Learner,
+            _ if !self.is_running() => message::Role::Bootstrapping,
             Role::Follower => message::Role::Follower,
             Role::PreCandidate(_) => message::Role::PreCandidate,
             Role::Candidate(_) => message::Role::Candidate,

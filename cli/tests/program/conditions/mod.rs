@@ -233,6 +233,9 @@ fn learner_is_reported() {
     cluster.start_new_disk(2, &[]);
     assert_not_ready(&cluster, 2, "learner");
     assert!(metrics(&cluster, 2).contains("ios_role{role=\"learner\"} 1"));
+    (0..3).for_each(|id| cluster.kill(id));
+    cluster.start_member(2);
+    assert_not_ready(&cluster, 2, "learner");
 }
 
 #[test]
