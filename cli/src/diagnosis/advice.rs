@@ -5,6 +5,7 @@ use crate::{
     members::PolledMember,
     shell_commands::{is_service, quoted},
 };
+use iosdb_core::{View, message::Role};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Advice {
@@ -56,8 +57,20 @@ pub fn restart(member: &PolledMember) -> Advice {
     Advice { text: format!("restart it{}", member.machine_suffix()), commands: vec![command] }
 }
 
+/// The only way on if a disk is lost while [`is_bootstrap_incomplete`] holds.
+pub const REBUILD: &str = "if a disk is lost and all remaining members keep the role `bootstrapping`, keep every \
+    directory and rebuild the cluster from them, see `ios recover --help`";
+
+/// Whether the members have met, but none that answers has completed the bootstrap. Only the first disks can complete
+/// it, because the cluster id names them.
+pub fn is_bootstrap_incomplete(all: &[PolledMember]) -> bool {
+    statuses(all).any(|status| status.role == Role::Bootstrapping && status.cluster.is_some())
+        && statuses(all).all(|status| status.view == View::ZERO)
+}
+
 /// Advice for a member that has lost its data: restart it with an empty directory, and let it join the cluster. If all
-/// members that answer are still waiting to bootstrap, there is no cluster to join, and the advice is `ios init`.
+/// members that answer are still waiting to bootstrap, there is no cluster to join. The advice is then
+/// `ios init`, or a recovery if the cluster id already names the lost disk.
 pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
@@ -66,6 +79,9 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
              --data DIRECTORY`, or `ios restore` if the others were restored from a backup"
         )
         .into();
+    }
+    if is_bootstrap_incomplete(all) {
+        return REBUILD.into();
     }
     let join_options = format!("--join {} --replace", other_endpoint(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.machine_suffix());

@@ -2,7 +2,7 @@
 
 use super::{
     Subject,
-    advice::{Advice, other_endpoint, replace, replace_inline, restart},
+    advice::{Advice, REBUILD, is_bootstrap_incomplete, other_endpoint, replace, replace_inline, restart},
 };
 use crate::{members::leader_of, shell_commands::quoted};
 use iosdb_core::message::{Report, Role, Storage};
@@ -82,8 +82,9 @@ pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Advice {
 
 // ---- Consensus.
 
-pub(super) fn bootstrapping(_: &Subject<'_>) -> Advice {
-    "start the missing members; if they run, check their `peer` addresses and the network".into()
+pub(super) fn bootstrapping(subject: &Subject<'_>) -> Advice {
+    let advice = "start the missing members; if they run, check their `peer` addresses and the network";
+    if is_bootstrap_incomplete(subject.members) { format!("{advice}; {REBUILD}").into() } else { advice.into() }
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {

@@ -98,6 +98,19 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
 }
 
 #[test]
+fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_completed_it() {
+    let waiting = |Report { status, .. }: &mut Report| {
+        (status.role, status.view, status.leader) = (Role::Bootstrapping, View::ZERO, None);
+    };
+    for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
+        let findings = diagnose(&[other, member(1, waiting)]);
+        let finding = findings.iter().find(|finding| finding.name == "bootstrapping").unwrap();
+        assert_eq!(finding.next_step.contains("ios recover"), is_stuck, "{findings:?}");
+        assert!(findings.iter().all(|finding| !finding.advice().to_string().contains("--replace")), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
     let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
     let damaged = member(1, |report| (report.lag, report.status.leader) = (None, None));

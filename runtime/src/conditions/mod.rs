@@ -175,7 +175,7 @@ fn backup_overdue(report: &Report) -> Option<String> {
 // ---- Consensus.
 
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
-    status.cluster.is_none().then(|| {
+    (status.cluster.is_none() || status.role == Role::Bootstrapping).then(|| {
         let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
         let missing = if missing.is_empty() { "none" } else { &missing };
         format!("first start: waiting until all {count} members have been up once; missing: {missing}")
