@@ -114,7 +114,7 @@ impl fmt::Display for RecoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecoveryError::NotBootstrapped(node) => {
-                write!(f, "the disk of {node} has never been part of a running cluster, so it holds nothing")
+                write!(f, "the disk of {node} has never been part of a running cluster, so it holds no new write")
             }
             RecoveryError::OtherCluster(node) => {
                 write!(f, "the disk of {node} belongs to a different cluster than the first disk")

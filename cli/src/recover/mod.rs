@@ -54,7 +54,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let identity = identity_in(&mut open(path)?).map_err(|error| unreadable(path, error))?;
     let node = identity.node;
     let Some((cluster, _)) = identity.bootstrapped else {
-        let message = format!("{node} has never been part of a running cluster, so its disk holds nothing");
+        let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
         return Err(CommandError::new(Exit::Usage, message));
     };
     ensure_members_listed(global, &identity)?;
