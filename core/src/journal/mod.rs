@@ -420,6 +420,7 @@ impl Journal {
         let (recovered, locations, barrier) = fold.finish(opened.clone(), snapshot);
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
+        let views = views.chain(recovered.entries.iter().filter_map(|entry| entry.unknown.map(|unknown| unknown.view)));
         let views = views.chain(recovered.evicted.iter().map(|evicted| evicted.view));
         if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);

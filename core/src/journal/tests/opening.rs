@@ -149,11 +149,31 @@ fn promise_is_recovered_from_log_despite_a_record_of_a_later_epoch() {
     let old = harness.disk.files[&FileId::Identity].clone();
     harness.journal.promise(view(7));
     harness.append_in_rounds([accepted(7, 1)]);
-    let entered = EnteredEpoch { first: Index(2), draft: Default::default(), disks: Vec::new(), is_removed: false };
-    harness.journal.enter(View::first_of(Epoch(1)), entered);
+    enter_next_epoch(&mut harness);
     harness.append_in_rounds([accepted(7, 2)]);
     harness.disk.files.insert(FileId::Identity, old);
     assert_eq!(Harness::open(harness.disk, &options).recovered.identity.promised, view(7));
+}
+
+#[test]
+fn an_acceptance_of_a_later_epoch_proves_the_identity_outdated_even_without_its_payload() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let old = harness.disk.files[&FileId::Identity].clone();
+    let view = enter_next_epoch(&mut harness);
+    harness.append_in_rounds([Record::Accepted { view, index: Index(2), batch: batch(1, 300) }]);
+    harness.run_until_idle();
+    harness.disk.files.insert(FileId::Identity, old);
+    assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
+    harness.disk.write(FileId::Segment(1), super::super::segment::data_offset(32), &[0x55; 256]);
+    assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
+}
+
+fn enter_next_epoch(harness: &mut Harness) -> View {
+    let view = View::first_of(Epoch(1));
+    let entered = EnteredEpoch { first: Index(2), draft: Default::default(), disks: Vec::new(), is_removed: false };
+    harness.journal.enter(view, entered);
+    view
 }
 
 #[test]
