@@ -10,6 +10,11 @@
 //! the promises of the current candidacy. So the batch may come from any member, view or time. If the members that hold
 //! the batch fail, the candidate does not become the leader, and the next candidacy decides from other promises. If the
 //! candidate crashes, it loses only the fetched batches.
+//!
+//! # Why it is live
+//! The cluster has no leader during the transfer, so the candidate tries each holder once and then asks the fastest. A
+//! holder that has crashed, or has compacted its log since its promise, stays silent and counts as the slowest. An
+//! answer causes at most one request, and only if it brings a missing batch.
 
 use super::{Replica, Role, commit::next_after, eviction::BatchRequest, turn::Turn, view_change::Candidate};
 use crate::{
@@ -18,7 +23,7 @@ use crate::{
     interface::Ignored,
     limits::Limit,
     message::PeerMessage,
-    time::Time,
+    time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -29,8 +34,26 @@ type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Omitted {
     wanted: Wanted,
-    /// The member that was asked last, and when it was asked; `None` once it has answered.
+    /// The member that was asked last, and when it was asked; `None` once a missing batch has arrived.
     pending: Option<(NodeId, Time)>,
+    last_requests: BTreeMap<NodeId, Request>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    SentAt(Time),
+    AnsweredIn(Span),
+}
+
+impl Omitted {
+    /// Zero for a peer that was never asked, so that each peer is tried.
+    fn expected_latency(&self, peer: NodeId) -> Span {
+        match self.last_requests.get(&peer) {
+            None => Span::ZERO,
+            Some(Request::AnsweredIn(latency)) => *latency,
+            Some(Request::SentAt(_)) => Span::FOREVER,
+        }
+    }
 }
 
 impl Candidate {
@@ -51,23 +74,25 @@ impl Replica {
         let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
         omitted.wanted = wanted;
         if omitted.pending.is_none() {
-            self.ask_for_omitted(turn, None);
+            self.ask_for_omitted(turn);
         }
     }
 
-    /// Asks one peer for missing batches. Among the peers that hold the first missing batch, the next one after
-    /// `last_asked` is picked. Of the first `promise_entries` missing batches, the request lists those that this peer
-    /// holds.
-    fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
+    /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
+    /// `promise_entries` missing batches, the request lists those that this peer holds.
+    fn ask_for_omitted(&mut self, turn: &mut Turn) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
-        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
-        else {
+        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
+            Some((silent, _)) => next_after(*holders, Some(silent)),
+            None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
+        }) else {
             return;
         };
         let first_wanted = omitted.wanted.iter().take(self.options.limits.promise_entries);
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
+        omitted.last_requests.insert(peer, Request::SentAt(turn.now));
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }
 
@@ -79,7 +104,7 @@ impl Replica {
             return;
         };
         if turn.now.since(at) >= self.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
-            return self.ask_for_omitted(turn, Some(peer));
+            return self.ask_for_omitted(turn);
         }
         turn.send(self.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
     }
@@ -88,6 +113,9 @@ impl Replica {
         let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else {
             return turn.ignore(Ignored::Unasked);
         };
+        if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
+            omitted.last_requests.insert(from, Request::AnsweredIn(turn.now.since(at)));
+        }
         let wanted_before = omitted.wanted.len();
         for (index, batch) in batches {
             if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
@@ -99,12 +127,13 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         let is_complete = omitted.wanted.is_empty();
-        let ends_request = omitted.pending.take_if(|(source, _)| *source == from || is_complete).is_some();
+        // A late answer also ends the wait, because the peer that was asked meanwhile may never answer.
+        omitted.pending = None;
         self.extend_candidacy(turn);
         if is_complete {
             self.conclude_promises(turn);
-        } else if ends_request {
-            self.ask_for_omitted(turn, None);
+        } else {
+            self.ask_for_omitted(turn);
         }
     }
 
