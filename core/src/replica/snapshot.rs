@@ -37,7 +37,7 @@
 //! identical snapshot can continue at the missing block. A sender does not replace its snapshot by a newer one during a
 //! transfer, unless its log grows too long.
 
-use super::{Replica, Role, commit::next_after, turn::Turn};
+use super::{Replica, Role, commit::next_after, timers::Timer, turn::Turn};
 use crate::{
     history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
@@ -350,6 +350,10 @@ impl Replica {
         self.snapshots.peer_served_at = Some(turn.now);
         if self.snapshots.pending_block_reads.iter().any(|(to, _, _)| *to == from) {
             return turn.ignore(Ignored::Duplicate);
+        }
+        if seal.blocks().saturating_sub(next) > 1 && self.is_candidate_overdue(from, turn.now) {
+            // This member can lead without waiting for the transfer.
+            self.timers[Timer::Election] = turn.now;
         }
         if turn.journal.read_block(next, self.options.limits.snapshot_reads, turn.out) {
             self.snapshots.pending_block_reads.push((from, seal, next));

@@ -30,6 +30,13 @@
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
 //! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
 //!
+//! # When a candidate needs a snapshot
+//! Unlike in Raft, a member with a short log can collect promises. If it lacks compacted entries, it must install a
+//! snapshot before it leads, and that time grows with the state. The sender of the snapshot has those entries. So the
+//! sender starts a pre-vote if the candidate still lacks several blocks after the reconnect timeout. A short transfer
+//! is left alone, because the sender's disk or links may be the slow part. A pre-vote that fails does not disturb the
+//! candidate. The transfer continues in any role and view, so these pre-votes end with it.
+//!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
 //! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
@@ -162,7 +169,8 @@ impl Replica {
     // ---- Pre-vote.
 
     /// Handles the election timer. It fires when this node has not heard from a leader for an election timeout, when
-    /// the link to the leader broke, or when the last election attempt failed.
+    /// the link to the leader broke, when a candidate waits for this node's snapshot, or when the last election attempt
+    /// failed.
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
             self.count_failed_candidacy(turn.now);
@@ -196,6 +204,14 @@ impl Replica {
             let due = turn.now + self.reconnect_timeout() + jitter(turn.rng, self.options.heartbeat);
             self.timers[Timer::Election] = self.timers[Timer::Election].min(due);
         }
+    }
+
+    /// Whether this follower has promised a view of `peer`, and has waited for the reconnect timeout without a leader.
+    pub(super) fn is_candidate_overdue(&self, peer: NodeId, now: Time) -> bool {
+        matches!(self.role, Role::Follower)
+            && self.followed_leader.is_none()
+            && self.promised.node == peer
+            && now.since(self.election_reset_at) >= self.reconnect_timeout()
     }
 
     /// How long to wait for the leader to reconnect after its link broke.
