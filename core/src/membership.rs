@@ -136,8 +136,8 @@ impl fmt::Display for EditError {
             EditError::NotAMember(id) => write!(f, "{id} is not a member"),
             EditError::NotJoined(id) => write!(
                 f,
-                "no new disk has joined as {id}; on its machine, run: ios serve --id {} --config FILE --data DIR \
-                 --join HOST:PORT",
+                "no new disk waits for a vote as {id}; unless `ios status` shows that {id} already works, run on its \
+                 machine: ios serve --id {} --config FILE --data DIR --join HOST:PORT",
                 id.0
             ),
             EditError::SameAddress(one, other, address) => {
