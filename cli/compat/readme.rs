@@ -11,6 +11,8 @@ use crate::{
 use std::{fs, os::unix::fs::symlink, process::Command};
 
 const README: &str = include_str!("../../README.md");
+/// The client port of n0 in the README's cluster.
+const DEFAULT_BASE_PORT: u16 = 8080;
 
 /// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
 #[test]
@@ -36,6 +38,12 @@ fn readme_transcript_matches() {
     let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
     let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(printed, expected, "{errors}");
+
+    let (before, _) = README.split_once("/ui/>").expect("the README links to the console");
+    let member = before.rsplit(':').next().unwrap().parse::<u16>().unwrap() - DEFAULT_BASE_PORT;
+    let console = format!("http://{}/ui/", endpoints[usize::from(member)]);
+    let answer = tool("curl").args(["--fail", &console]).output().unwrap();
+    assert!(answer.status.success(), "the console of n{member} does not answer after the transcript");
 
     let data = dev.root();
     dev.stop();
