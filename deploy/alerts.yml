@@ -280,8 +280,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: two members have different data at the same index"
           runbook: docs/runbook.md#state-differs
+      # A learner takes no part in elections, so its view stays behind while it follows the leader.
       - alert: IosStaleView
-        expr: ios_view < on (job) group_left () max by (job) (ios_view) and ios_has_leader == 1
+        expr: >
+          ios_view < on (job) group_left () max by (job) (ios_view) and ios_has_leader == 1
+          unless on (job, instance) ios_condition{name="learner"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:

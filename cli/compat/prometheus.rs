@@ -95,6 +95,16 @@ fn alerts_fire_when_members_differ() {
     }
 }
 
+#[test]
+fn the_old_view_of_a_learner_raises_no_alert() {
+    for (learner, fires) in [("0", true), ("1", false)] {
+        let behind = [("ios_view", "6"), ("ios_has_leader", "1"), ("ios_condition{name=\"learner\"}", learner)];
+        let mut members = behind.map(|(name, value)| series(1, name, value)).to_vec();
+        members.push(series(0, "ios_view", "7"));
+        assert_alert("IosStaleView", &members, fires);
+    }
+}
+
 fn metrics_of_a_member() -> String {
     let cluster = Cluster::start(1, "");
     cluster.leader();
