@@ -1,4 +1,4 @@
-# The image of `ios`: no shell, not root. docs/containers.md says how to run it. From the root of the repository:
+# The image of `ios`: no shell, not root. docs/start/containers.md says how to run it. From the root of the repository:
 #   docker build -t ios -f deploy/Dockerfile .
 # deploy/image/build replaces the first stage with a program that is built already.
 FROM docker.io/library/rust:1-bookworm AS build

@@ -314,11 +314,11 @@ fn timed_a_disaster_loses_at_most_five_seconds() {
     assert!(lost <= Span::secs(5));
 }
 
-/// Runs the commands that follow the first transcript in `docs/backup.md`. The test is slow, because the S3 server
-/// takes long to start.
+/// Runs the commands that follow the first transcript in `docs/operations/backup.md`. The test is slow, because the S3
+/// server takes long to start.
 #[test]
 fn release_backup_page_works_with_s3() {
-    let [periodic, restore, encrypt, follow, past] = claimed("docs/backup.md");
+    let [periodic, restore, encrypt, follow, past] = claimed("docs/operations/backup.md");
     let mut terminal = Terminal::open(&Network::enter());
     let s3 = S3::start();
     terminal.run(&format!("export AWS_ENDPOINT_URL=http://{}:8333 AWS_REGION=us-east-1", s3.host));

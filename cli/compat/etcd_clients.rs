@@ -1,4 +1,4 @@
-//! Runs the example programs of `docs/etcd-clients.md` with the client libraries that they import.
+//! Runs the example programs of `docs/recipes/etcd-clients.md` with the client libraries that they import.
 
 use crate::{
     etcd_python,
@@ -7,7 +7,7 @@ use crate::{
 };
 use std::{fs, path::Path, process::Command};
 
-const PAGE: &str = include_str!("../../docs/etcd-clients.md");
+const PAGE: &str = include_str!("../../docs/recipes/etcd-clients.md");
 
 /// Runs the page's example for `language` against a new cluster. `build_command` gets a directory and the example's
 /// source code, and returns the command that runs the example.

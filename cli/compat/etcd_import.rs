@@ -1,4 +1,4 @@
-//! `ios import --etcd` and `ios export --etcd` with a real etcd, as in `docs/moving-from-etcd.md`.
+//! `ios import --etcd` and `ios export --etcd` with a real etcd, as in `docs/start/moving-from-etcd.md`.
 
 use crate::{
     etcdctl::etcdctl_at,
@@ -106,8 +106,8 @@ fn an_etcd_with_tls_is_imported() {
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
 
-/// Runs both `make-mirror` commands of `docs/moving-from-etcd.md`. The first command copies the keys that have a given
-/// prefix from etcd to Ios. The second command copies from Ios to etcd.
+/// Runs both `make-mirror` commands of `docs/start/moving-from-etcd.md`. The first command copies the keys that have a
+/// given prefix from etcd to Ios. The second command copies from Ios to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();
@@ -150,7 +150,8 @@ fn the_import_command_of_the_kubernetes_page_works() {
     let target = cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "/registry/a", "1"]);
-    let line = include_str!("../../docs/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
+    let line =
+        include_str!("../../docs/recipes/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
     let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
     let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
     let line = line.replace("apiserver-etcd-client.key", "../key");

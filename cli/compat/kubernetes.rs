@@ -1,5 +1,5 @@
 //! Runs the API server and the controller manager of Kubernetes, with a three-member Ios cluster as their store. There
-//! is no kubelet, so pods stay pending. `docs/kubernetes.md` lists the flags for running Kubernetes on Ios.
+//! is no kubelet, so pods stay pending. `docs/recipes/kubernetes.md` lists the flags for running Kubernetes on Ios.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, eventually, eventually_within, unique_loopback_address},

@@ -1,4 +1,4 @@
-//! Runs the instructions in `docs/security.md`, with each member in its own network namespace.
+//! Runs the instructions in `docs/operations/security.md`, with each member in its own network namespace.
 
 use crate::{
     fixture::{
@@ -22,7 +22,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../docs/security.md");
+const PAGE: &str = include_str!("../../docs/operations/security.md");
 const ENDPOINTS: [&str; 3] = ["10.0.0.1:7200", "10.0.0.2:7200", "10.0.0.3:7200"];
 /// Every value and password contains this marker. The tests search the captured packets for it.
 const SECRET: &str = "the-crown-jewels";
@@ -45,7 +45,7 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let site = Self { members: Vec::new(), network: Network::enter(), directory: TempDir::new().unwrap() };
-        let [config] = blocks(&read("docs/three-machines.md"), "toml");
+        let [config] = blocks(&read("docs/start/three-machines.md"), "toml");
         fs::write(site.directory.path().join("ios.toml"), config).unwrap();
         site
     }

@@ -29,7 +29,7 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of the finding. The matching alert and the section in `docs/runbook.md` are named after it.
+    /// The name of the finding. The matching alert and the section in `docs/operations/runbook.md` are named after it.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,

@@ -1,5 +1,5 @@
-# Three members with TLS on one machine. docs/containers.md has the commands that make the certificates and bootstrap
-# the cluster.
+# Three members with TLS on one machine. docs/start/containers.md has the commands that make the certificates and
+# bootstrap the cluster.
 name: ios
 
 x-container: &container

@@ -1,4 +1,4 @@
-// Requests to the member that has served the page. docs/openapi.json describes them.
+// Requests to the member that has served the page. docs/reference/openapi.json describes them.
 //
 // The token travels in a header and never in a cookie, so no other site can make the browser send it.
 

@@ -1,5 +1,5 @@
-//! A replicated counter that runs as three real processes, and a client for it. `docs/your-own-service.md` describes
-//! the counter, and says how to run this example.
+//! A replicated counter that runs as three real processes, and a client for it. `docs/recipes/your-own-service.md`
+//! describes the counter, and says how to run this example.
 
 use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{Configuration, ConfigurationDraft, NodeId, Revision, Span, client::Outcome, service::*};

@@ -407,7 +407,7 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
 #[test]
 fn output_in_locks_doc_matches_real_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = std::fs::read_to_string(root.join("docs/locks.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("docs/recipes/locks.md")).unwrap();
     let mut runs = 0;
     for block in page.split("```console\n$ cargo run --release -p sim -- ").skip(1) {
         let (command, rest) = block.split_once('\n').unwrap();

@@ -1,5 +1,5 @@
-//! Checks the example of `docs/your-own-service.md`: its simulation finds the deliberate bug in the example's service,
-//! and its source matches the code on that page.
+//! Checks the example of `docs/recipes/your-own-service.md`: its simulation finds the deliberate bug in the example's
+//! service, and its source matches the code on that page.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn the_example_finds_its_bug_and_draws_it() {
 #[test]
 fn the_page_shows_the_example() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let page = fs::read_to_string(format!("{root}/docs/your-own-service.md")).unwrap();
+    let page = fs::read_to_string(format!("{root}/docs/recipes/your-own-service.md")).unwrap();
     let example = fs::read_to_string(format!("{root}/sim/engine/examples/counter.rs")).unwrap();
     let (_, code) = example.split_once("\n\n").expect("a comment precedes the code");
     assert!(page.contains(&format!("```rust\n{code}```\n")), "copy sim/engine/examples/counter.rs into the page");

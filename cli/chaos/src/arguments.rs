@@ -23,7 +23,7 @@ pub struct ChaosOptions {
     /// Seed for the order, targets, times and strength of the faults [default: random, printed at the start]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Faults to inject: all, or some of the names in docs/chaos.md
+    /// Faults to inject: all, or some of the names in docs/testing/chaos.md
     #[arg(long, value_name = "NAME,...", default_value = "all", value_parser = parse_faults)]
     pub faults: Faults,
     /// Number of clients, each with one request at a time. About half of the clients use the protocol of etcd

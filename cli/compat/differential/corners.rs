@@ -1,5 +1,5 @@
 //! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. Whatever the
-//! seed, these cases trigger each difference listed in `docs/etcd.md`.
+//! seed, these cases trigger each difference listed in `docs/reference/etcd.md`.
 
 use super::{
     Comparison, GRANT, PUT, RANGE, TXN, all_keys,

@@ -1,5 +1,6 @@
 //! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
-//! must match, except for the differences that `docs/etcd.md` lists. Each listed difference must occur at least once.
+//! must match, except for the differences that `docs/reference/etcd.md` lists. Each listed difference must occur at
+//! least once.
 //!
 //! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
 
@@ -38,7 +39,7 @@ use std::{
 use users::Users;
 use watches::Stream;
 
-const ETCD_PAGE: &str = include_str!("../../../docs/etcd.md");
+const ETCD_PAGE: &str = include_str!("../../../docs/reference/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
 const ANSWERS_HEADING: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";

@@ -17,9 +17,9 @@ struct Site {
     network: Network,
 }
 
-/// The `ios.toml` of `docs/three-machines.md`.
+/// The `ios.toml` of `docs/start/three-machines.md`.
 fn configuration() -> String {
-    read("docs/three-machines.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
+    read("docs/start/three-machines.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
 }
 
 impl Site {
@@ -68,7 +68,7 @@ fn start_unit(machine: &mut Terminal, name: &str) {
 
 #[test]
 fn three_machines_page_sets_up_a_secure_cluster() {
-    let [certificates, unpack, authentication, user, backup_user, backups] = claimed("docs/three-machines.md");
+    let [certificates, unpack, authentication, user, backup_user, backups] = claimed("docs/start/three-machines.md");
     let Site { mut operator, mut machines, .. } = Site::new();
     operator.write("ios.toml", &configuration());
     operator.follow(&certificates);
@@ -86,7 +86,8 @@ fn three_machines_page_sets_up_a_secure_cluster() {
     start_unit(&mut machines[0], "ios-backup");
     machines[0].wait_for("ios backup inspect /var/backups/ios/*.backup");
 
-    // Replace a lost disk, as `docs/disasters.md` describes for the Debian package, using a member's certificate.
+    // Replace a lost disk, as `docs/operations/disasters.md` describes for the Debian package, using a member's
+    // certificate.
     machines[2].run("kill -9 $!; wait; rm -r /var/lib/ios/*");
     start_unit(&mut machines[2], "ios");
     machines[1].run("set -a; . /etc/ios/ios.env");
@@ -97,7 +98,7 @@ fn three_machines_page_sets_up_a_secure_cluster() {
 
 #[test]
 fn security_page_maintains_certificates() {
-    let [renew, change_authorities, admit] = claimed("docs/security.md");
+    let [renew, change_authorities, admit] = claimed("docs/operations/security.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", &configuration());
     terminal.run("ios tls init --config ios.toml >> ios.toml && ios tls issue billing && cp -r tls first");
@@ -112,7 +113,7 @@ fn security_page_maintains_certificates() {
 
 #[test]
 fn maintenance_page_replaces_two_members() {
-    let [join, change] = claimed("docs/maintenance.md");
+    let [join, change] = claimed("docs/operations/maintenance.md");
     let mut site = Site::with_cluster();
     for id in [3, 4] {
         let (mut machine, host) = (Terminal::open(&site.network), format!("10.0.0.{}", id + 1));
@@ -130,7 +131,7 @@ fn maintenance_page_replaces_two_members() {
 
 #[test]
 fn disasters_page_replaces_lost_disks() {
-    let [replace, by_hand] = claimed("docs/disasters.md");
+    let [replace, by_hand] = claimed("docs/operations/disasters.md");
     let mut site = Site::with_cluster();
     let lose_disk = "kill -9 $!; wait; rm -r /var/lib/ios";
     site.operator.run("disk() { ios member ls | grep '^n2 .* voter' | cut -c 1-12; }; first=$(disk)");

@@ -1,4 +1,5 @@
-//! Runs the commands in `docs/ten-minutes.md` and in the documented recipes, each page on a cluster from `ios dev`.
+//! Runs the commands in `docs/start/ten-minutes.md` and in the documented recipes, each page on a cluster from `ios
+//! dev`.
 //!
 //! [`claimed`] returns the code blocks that a page marks with the name of the running test.
 
@@ -17,7 +18,7 @@ fn terminal_with_cluster() -> Terminal {
 
 #[test]
 fn ten_minutes_page_works() {
-    let [start, tour @ .., kill] = claimed::<8>("docs/ten-minutes.md");
+    let [start, tour @ .., kill] = claimed::<8>("docs/start/ten-minutes.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.follow(&start);
     tour.iter().for_each(|block| terminal.follow(block));
@@ -29,7 +30,7 @@ fn ten_minutes_page_works() {
 
 #[test]
 fn locks_page_runs_a_command() {
-    let [lock] = claimed("docs/locks.md");
+    let [lock] = claimed("docs/recipes/locks.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("backup.sh", "#!/bin/sh\nios count backup/ > holders\n");
     terminal.follow(&lock);
@@ -38,7 +39,7 @@ fn locks_page_runs_a_command() {
 
 #[test]
 fn cron_recipe_runs_the_job_once() {
-    let [crontab, trial] = claimed("docs/cron.md");
+    let [crontab, trial] = claimed("docs/recipes/cron.md");
     let mut terminal = terminal_with_cluster();
     terminal.follow(&trial);
     terminal.write("/usr/local/bin/backup", "#!/bin/sh\necho run >> runs\n");
@@ -52,7 +53,7 @@ fn cron_recipe_runs_the_job_once() {
 
 #[test]
 fn discovery_recipe_lists_the_live_servers() {
-    let blocks: [_; 3] = claimed("docs/discovery.md");
+    let blocks: [_; 3] = claimed("docs/recipes/discovery.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("web-server", "#!/bin/sh\nexec sleep 600\n");
     blocks.iter().for_each(|block| terminal.follow(block));
@@ -62,7 +63,7 @@ fn discovery_recipe_lists_the_live_servers() {
 
 #[test]
 fn configuration_recipe_reloads_after_each_change() {
-    let [watch] = claimed("docs/watching.md");
+    let [watch] = claimed("docs/recipes/watching.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("/usr/local/bin/systemctl", "#!/bin/sh\necho \"$* with $(cat app.conf)\" >> reloads\n");
     terminal.follow(&watch);
@@ -74,7 +75,7 @@ fn configuration_recipe_reloads_after_each_change() {
 
 #[test]
 fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
-    let [add, worker, work] = claimed("docs/queue.md");
+    let [add, worker, work] = claimed("docs/recipes/queue.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("worker", &worker);
     terminal.follow(&add);
@@ -93,12 +94,12 @@ fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
 #[test]
 fn release_patroni_fails_over() {
     tool("patroni");
-    let [first, second, failover] = claimed("docs/patroni.md");
+    let [first, second, failover] = claimed("docs/recipes/patroni.md");
     let network = Network::enter();
     let (mut cluster, mut terminal) = (Terminal::open(&network), Terminal::open_as_nobody(&network));
     cluster.start_cluster();
     cluster.elect_n0();
-    let page = read("docs/patroni.md");
+    let page = read("docs/recipes/patroni.md");
     terminal.write("db1.yml", page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap());
     terminal.follow(&first);
     terminal.follow(&second);

@@ -8,7 +8,7 @@ use crate::{fixture::pages::claimed, network::Network};
 
 #[test]
 fn etcd_page_examples_work() {
-    let [grpc, json] = claimed("docs/etcd.md");
+    let [grpc, json] = claimed("docs/reference/etcd.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.follow(&grpc);
     terminal.follow(&json);
@@ -16,7 +16,7 @@ fn etcd_page_examples_work() {
 
 #[test]
 fn http_page_examples_work() {
-    let [readiness, transcript] = claimed("docs/http.md");
+    let [readiness, transcript] = claimed("docs/reference/http.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     assert_eq!(terminal.run(&readiness), "ok\n");
@@ -28,19 +28,19 @@ fn http_page_examples_work() {
 
 #[test]
 fn configuration_page_examples_work() {
-    let [commands] = claimed("docs/configuration.md");
+    let [commands] = claimed("docs/reference/configuration.md");
     Terminal::open(&Network::enter()).follow(&commands);
 }
 
 #[test]
 fn quorums_page_example_works() {
-    let [command] = claimed("docs/quorums.md");
+    let [command] = claimed("docs/reference/quorums.md");
     Terminal::open(&Network::enter()).follow(&command);
 }
 
 #[test]
 fn monitoring_page_finds_a_dead_member() {
-    let [healthy, degraded] = claimed("docs/monitoring.md");
+    let [healthy, degraded] = claimed("docs/operations/monitoring.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.run(SLOW_ELECTIONS);
     terminal.start_cluster();
@@ -56,7 +56,7 @@ fn monitoring_page_finds_a_dead_member() {
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.
 #[test]
 fn insight_page_shows_the_real_columns() {
-    let blocks: [_; 5] = claimed("docs/insight.md");
+    let blocks: [_; 5] = claimed("docs/operations/insight.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     terminal.run("ios watch jobs/ & ios lock migration -- sleep 600 &");
@@ -71,7 +71,7 @@ fn insight_page_shows_the_real_columns() {
 
 #[test]
 fn console_page_exports_a_certificate() {
-    let [export] = claimed("docs/console.md");
+    let [export] = claimed("docs/operations/console.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.run("ios config example -n 3 > ios.toml && ios tls init --config ios.toml");
     // A reader of the page would type the password at a prompt. The test passes it as an option.
@@ -81,7 +81,7 @@ fn console_page_exports_a_certificate() {
 
 #[test]
 fn users_page_sets_a_lost_root_password() {
-    let [passwd] = claimed("docs/users.md");
+    let [passwd] = claimed("docs/operations/users.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", "[[member]]\nid = 0\npeer = \"127.0.0.1:7100\"\nclient = \"127.0.0.1:7200\"\n");
     terminal.follow("export IOS_CONFIG=ios.toml\nios serve --init\necho lost | ios user add root && ios auth enable");

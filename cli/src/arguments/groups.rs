@@ -1,4 +1,4 @@
-//! Groups the commands by task, for `ios --help` and `docs/commands.md`.
+//! Groups the commands by task, for `ios --help` and `docs/reference/commands.md`.
 
 use clap::Command;
 

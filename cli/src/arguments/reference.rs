@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the definition of the command line, and checks the examples in it.
+//! Generates `docs/reference/commands.md` from the definition of the command line, and checks the examples in it.
 
 use super::{Arguments, EXIT_CODES, groups::GROUPS};
 use clap::{Arg, Command, CommandFactory};
@@ -92,7 +92,7 @@ fn sections(path: &str, command: &Command) -> String {
 fn page_lists_every_command() {
     let mut root = Arguments::command();
     root.build();
-    let page = include_str!("../../../docs/commands.md");
+    let page = include_str!("../../../docs/reference/commands.md");
     let mut text = page.split_once(HEADING).expect("the page has the heading").0.to_owned() + HEADING;
     text += "| task | commands |\n| --- | --- |\n";
     for (heading, names) in GROUPS {
@@ -110,7 +110,7 @@ fn page_lists_every_command() {
             }
         }
     }
-    expect_test::expect_file!["../../../docs/commands.md"].assert_eq(&format!("{}\n", text.trim_end()));
+    expect_test::expect_file!["../../../docs/reference/commands.md"].assert_eq(&format!("{}\n", text.trim_end()));
 }
 
 /// Splits a shell line into simple commands, and each command into words. A substitution `$(...)` is returned as a

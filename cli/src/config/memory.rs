@@ -1,4 +1,4 @@
-//! The memory budget of a member, and the limits that derive from it. `docs/configuration.md` has the table.
+//! The memory budget of a member, and the limits that derive from it. `docs/reference/configuration.md` has the table.
 
 use super::ClusterFile;
 use iosdb_core::{Limits, Options};

@@ -1,4 +1,4 @@
-//! Generates the reference in `docs/configuration.md` from the table of settings.
+//! Generates the reference in `docs/reference/configuration.md` from the table of settings.
 
 use super::{
     ClusterFile,
@@ -46,12 +46,12 @@ fn row(setting: &Setting) -> String {
 
 #[test]
 fn page_lists_every_setting() {
-    let page = include_str!("../../../docs/configuration.md");
+    let page = include_str!("../../../docs/reference/configuration.md");
     let mut text = page.split_once(HEADING).expect("the page has the heading").0.to_owned() + HEADING;
     for section in sections() {
         let title = if section == "member" { "[member]" } else { section };
         text += &format!("\n### `[{title}]`\n| key | default | value | meaning |\n| --- | --- | --- | --- |\n");
         text.extend(in_section(section).map(row));
     }
-    expect_test::expect_file!["../../../docs/configuration.md"].assert_eq(&text);
+    expect_test::expect_file!["../../../docs/reference/configuration.md"].assert_eq(&text);
 }

@@ -1,5 +1,5 @@
 //! The table of all settings. It drives the parser, the suggestions for unknown keys, `ios config show`,
-//! `ios cluster set`, `ios cluster show` and the reference in `docs/configuration.md`.
+//! `ios cluster set`, `ios cluster show` and the reference in `docs/reference/configuration.md`.
 //!
 //! To add a setting, add a field with its default to the struct that uses it, and a row here. Then `UPDATE_EXPECT=1
 //! cargo test -p iosdb reference` rewrites the reference.

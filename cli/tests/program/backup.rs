@@ -21,7 +21,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-const PAGE: &str = include_str!("../../../docs/backup.md");
+const PAGE: &str = include_str!("../../../docs/operations/backup.md");
 
 fn utf8(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -490,8 +490,8 @@ fn interrupted_backup_leaves_no_partial_file() {
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
 
-/// Runs the commands of `docs/backup.md` in order. The first part of the page takes a backup, and the second part
-/// restores a cluster from it.
+/// Runs the commands of `docs/operations/backup.md` in order. The first part of the page takes a backup, and the second
+/// part restores a cluster from it.
 #[test]
 fn backup_page_commands_work() {
     let old = Cluster::start(3, "");

@@ -269,7 +269,7 @@ fn lock_name_that_is_a_prefix_of_other_keys_is_refused_without_advice_to_delete_
 fn elections_page_transcripts_match() {
     let (cluster, _) = one_member();
     let mut candidates = Vec::new();
-    for (command, answer) in transcript(include_str!("../../../docs/elections.md")) {
+    for (command, answer) in transcript(include_str!("../../../docs/recipes/elections.md")) {
         let words: Vec<&str> = command.split(' ').collect();
         match words[..] {
             ["ios", "elect", name, value, "--", "./scheduler", "&"] => {

@@ -1,5 +1,5 @@
 //! Tests of `ios import --etcd`. The source is another Ios cluster, because Ios speaks etcd's protocol too.
-//! One test runs the example in `docs/moving-from-etcd.md`.
+//! One test runs the example in `docs/start/moving-from-etcd.md`.
 
 use crate::fixture::{
     Cluster, eventually,

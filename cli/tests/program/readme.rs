@@ -1,4 +1,5 @@
-//! Runs the Rust code of the README, and the commands of `docs/store.md` and `docs/undo.md`, as they are written.
+//! Runs the Rust code of the README, and the commands of `docs/reference/store.md` and `docs/recipes/undo.md`, as they
+//! are written.
 
 use crate::{
     fixture::{
@@ -10,7 +11,7 @@ use crate::{
 use std::{path::Path, process::Command};
 
 const README: &str = include_str!("../../../README.md");
-const STORE: &str = include_str!("../../../docs/store.md");
+const STORE: &str = include_str!("../../../docs/reference/store.md");
 
 #[test]
 fn rust_example_of_the_readme_runs() {
@@ -29,7 +30,7 @@ fn store_page_transcripts_match() {
 
 #[test]
 fn undo_transcripts_match() {
-    check_transcripts(include_str!("../../../docs/undo.md"));
+    check_transcripts(include_str!("../../../docs/recipes/undo.md"));
 }
 
 fn check_transcripts(page: &'static str) {

@@ -9,7 +9,7 @@ use crate::fixture::{
 };
 use std::{fs, process::Command};
 
-const PAGE: &str = include_str!("../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../docs/operations/recovery.md");
 
 /// Runs a line in a shell, and returns its output and exit code.
 fn run(cluster: &Cluster, line: &str) -> (String, i32) {
@@ -66,7 +66,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let [seal_command, build_command] = commands(&finding)[..] else { panic!("{finding}") };
     assert!(
         seal_command.ends_with(&for_member(2, seal)) && build_command.ends_with(&for_member(2, build)),
-        "the advice differs from docs/recovery.md: {finding}"
+        "the advice differs from docs/operations/recovery.md: {finding}"
     );
     let printed = run_ok(&cluster, seal_command);
     assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
@@ -80,7 +80,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let suggested = next_commands(&printed)[0];
     assert!(
         suggested.ends_with(documented.split_once(&config).unwrap().1),
-        "the advice differs from docs/recovery.md: {printed}"
+        "the advice differs from docs/operations/recovery.md: {printed}"
     );
     let printed = run_ok(&cluster, suggested);
     assert_eq!(next_commands(&printed).len(), 3, "a command for each member: {printed}");

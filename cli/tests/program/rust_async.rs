@@ -1,5 +1,6 @@
 //! The async Rust client against real members: its examples, its streams, and futures that are dropped.
-//! `docs/rust-client.md` shows the examples. A test in the client's crate checks that the page matches their source.
+//! `docs/recipes/rust-client.md` shows the examples. A test in the client's crate checks that the page matches their
+//! source.
 
 #[path = "../../../runtime/client/examples/lock_and_watch.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]

@@ -1,4 +1,4 @@
-//! Locks, elections, semaphores and lease keep-alive of the Rust client, as described in `docs/rust-client.md`.
+//! Locks, elections, semaphores and lease keep-alive of the Rust client, as described in `docs/recipes/rust-client.md`.
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::{Leader, LeaseState, Operation, Store, StoreError, Transaction};

@@ -1,4 +1,4 @@
-//! The Rust client and its example programs, against real members. `docs/rust-client.md` describes the client.
+//! The Rust client and its example programs, against real members. `docs/recipes/rust-client.md` describes the client.
 
 #[path = "../../../runtime/client/examples/jobs.rs"]
 mod jobs;

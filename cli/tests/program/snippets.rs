@@ -1,4 +1,5 @@
-//! Runs the fragments of Rust in `docs/elections.md`, `docs/watching.md` and `docs/rust-client.md`.
+//! Runs the fragments of Rust in `docs/recipes/elections.md`, `docs/recipes/watching.md` and
+//! `docs/recipes/rust-client.md`.
 
 use crate::fixture::{Cluster, TIMEOUT, pages::claimed};
 use iosdb_client::{ClientOptions, Leadership, Store, StoreError, Tls};
@@ -27,7 +28,7 @@ fn lead(store: &Store, schedule: impl Fn(&Leadership) -> Result<(), StoreError>)
 
 #[test]
 fn election_snippet_runs() {
-    let [fragment] = claimed("docs/elections.md");
+    let [fragment] = claimed("docs/recipes/elections.md");
     assert_compiled(&fragment);
     let (cluster, store) = one_member();
     // The loop ends when the key of the leader is gone.
@@ -50,7 +51,7 @@ fn follow(store: &Store, mut apply: impl FnMut(&[u8], Option<&[u8]>)) -> Result<
 
 #[test]
 fn watch_snippet_runs() {
-    let [fragment] = claimed("docs/watching.md");
+    let [fragment] = claimed("docs/recipes/watching.md");
     assert_compiled(&fragment);
     let (cluster, store) = one_member();
     store.put("conf/limit", "10").unwrap();
@@ -69,7 +70,7 @@ fn connect([ca, certificate, key]: [&str; 3], address: &str) -> Result<Store, Bo
 
 #[test]
 fn tls_snippet_runs() {
-    let [fragment] = claimed("docs/rust-client.md");
+    let [fragment] = claimed("docs/recipes/rust-client.md");
     let fragment = fragment.replace(r#""ca.crt", "billing.crt", "billing.key""#, "ca, certificate, key");
     assert_compiled(&fragment.replace(r#""https://10.0.0.1:7200""#, "address"));
     let mut cluster = Cluster::prepare(1, "");

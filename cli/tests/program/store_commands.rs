@@ -1,5 +1,5 @@
 //! Tests the commands for transactions, old revisions, leases, export and import against a real member.
-//! `docs/store.md` shows the output of these commands.
+//! `docs/reference/store.md` shows the output of these commands.
 
 use crate::fixture::{Cluster, assert_success, eventually};
 use std::{

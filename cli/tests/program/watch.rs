@@ -123,13 +123,13 @@ fn watch_with_exec_continues_after_compaction() {
     eventually("the command gets the key", || wait_for_lines(&cluster, "runs", 1).contains(&"conf/b".to_owned()));
 }
 
-/// Runs the commands shown in `docs/watching.md`, and compares their output with that page.
+/// Runs the commands shown in `docs/recipes/watching.md`, and compares their output with that page.
 #[test]
 fn watching_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watcher = None;
-    for (command, answer) in transcript(include_str!("../../../docs/watching.md")) {
+    for (command, answer) in transcript(include_str!("../../../docs/recipes/watching.md")) {
         let words: Vec<&str> = command.split(' ').skip(1).collect();
         match words[0] {
             "watch" => watcher = Some((WatchProcess::start(&cluster, &words[1..]), answer)),

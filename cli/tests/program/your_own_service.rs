@@ -1,4 +1,4 @@
-//! The last part of `docs/your-own-service.md`: a service other than the store runs on three real processes.
+//! The last part of `docs/recipes/your-own-service.md`: a service other than the store runs on three real processes.
 
 #[path = "../../../runtime/examples/replicated_counter.rs"]
 mod example;
@@ -12,7 +12,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-const PAGE: &str = include_str!("../../../docs/your-own-service.md");
+const PAGE: &str = include_str!("../../../docs/recipes/your-own-service.md");
 const EXAMPLE: &str = include_str!("../../../runtime/examples/replicated_counter.rs");
 const BUGGY_EXAMPLE: &str = include_str!("../../../sim/engine/examples/counter.rs");
 /// If this environment variable is set, the test process runs as a member. The variable has one item per line: three

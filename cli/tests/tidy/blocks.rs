@@ -4,7 +4,7 @@
 use crate::{pages::backticked, tree::Tree};
 
 /// A unit test generates this page from the definition of the command line.
-pub const REFERENCE: &str = "docs/commands.md";
+pub const REFERENCE: &str = "docs/reference/commands.md";
 /// Blocks in these languages hold files or output. Such a block contains a command only if a line starts with `$ `.
 const DATA_LANGUAGES: [&str; 5] = ["text", "toml", "ini", "yaml", "json"];
 /// Things that a block may need, but that the test machines lack.

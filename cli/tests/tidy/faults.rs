@@ -4,7 +4,7 @@
 use crate::tree::Tree;
 
 /// The page that lists the faults.
-pub const PAGE: &str = "docs/prototype-faults.md";
+pub const PAGE: &str = "docs/internals/prototype-faults.md";
 /// Number of faults on the page. They all stay listed, because a fixed fault could come back.
 pub const FAULT_COUNT: usize = 23;
 

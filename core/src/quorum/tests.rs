@@ -140,7 +140,7 @@ fn weights_and_grid_positions_are_assigned_in_order_of_member_id() {
     assert!(weighted.has_phase2_quorum(set(&[12])) && !weighted.has_phase1_quorum(set(&[1, 4, 9])));
 }
 
-/// Guards against fault 22 in `docs/prototype-faults.md`.
+/// Guards against fault 22 in `docs/internals/prototype-faults.md`.
 #[test]
 fn f22_no_quorum_is_empty_or_larger_than_the_cluster() {
     for n in 1..=MEMBERS_MAX as u8 {

@@ -1,9 +1,9 @@
 //! The replication protocol: one replica of a replicated log, as a state machine.
 //!
 //! Ios is Multi-Paxos with numbered views (terms, in Raft), flexible quorums, and a window within which indexes are
-//! decided in any order. Phase 1 elects a leader, phase 2 stores a batch. `docs/protocol.md` describes the whole
-//! protocol, and explains marks such as (H4), by which comments refer to known ways to lose data. Each file implements
-//! both sides of one exchange of messages:
+//! decided in any order. Phase 1 elects a leader, phase 2 stores a batch. `docs/internals/protocol.md` describes the
+//! whole protocol, and explains marks such as (H4), by which comments refer to known ways to lose data. Each file
+//! implements both sides of one exchange of messages:
 //!
 //! | file | messages | purpose |
 //! | --- | --- | --- |

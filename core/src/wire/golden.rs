@@ -25,7 +25,10 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &str) {
         }
     }
     let same = text.split_whitespace().eq(expected.split_whitespace());
-    assert!(same, "the frames differ from the frozen ones (see docs/compatibility.md). They are now:\n{text}");
+    assert!(
+        same,
+        "the frames differ from the frozen ones (see docs/reference/compatibility.md). They are now:\n{text}"
+    );
 }
 
 /// The debug form of a message, starting at the name of its variant.

@@ -1,4 +1,4 @@
-# docs/containers.md describes the installation. All objects are named after the release, here called RELEASE.
+# docs/start/containers.md describes the installation. All objects are named after the release, here called RELEASE.
 
 # The number of members. To change it in a running cluster, follow "Adding and removing members" on that page.
 members: 3

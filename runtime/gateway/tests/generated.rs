@@ -50,7 +50,7 @@ fn openapi_file_matches_the_definitions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
     compiler.include_source_info(true).open_files(files(root)).expect("the definitions are valid");
-    let path = root.join("../../docs/openapi.json");
+    let path = root.join("../../docs/reference/openapi.json");
     let mut document = serde_json::from_slice(&fs::read(&path).expect("the file exists")).expect("the file is JSON");
     openapi::update(&mut document, &compiler.descriptor_pool());
     assert_up_to_date(&path, format!("{document:#}\n").as_bytes());

@@ -3,7 +3,7 @@
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
 //! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
-//! `docs/runbook.md`.
+//! `docs/operations/runbook.md`.
 
 mod monitor;
 

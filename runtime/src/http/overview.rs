@@ -1,4 +1,4 @@
-//! `/overview`: the latest [overview](crate::overview) as JSON. `docs/openapi.json` describes the fields.
+//! `/overview`: the latest [overview](crate::overview) as JSON. `docs/reference/openapi.json` describes the fields.
 
 use super::response::Response;
 use crate::{

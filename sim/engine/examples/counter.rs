@@ -1,4 +1,5 @@
-//! A replicated counter with a bug that only a fault reveals. `docs/your-own-service.md` walks through this example.
+//! A replicated counter with a bug that only a fault reveals. `docs/recipes/your-own-service.md` walks through this
+//! example.
 
 use iosdb_core::{Revision, service::*};
 use iosdb_sim::{Bounds, Request, Simulation};

@@ -15,8 +15,8 @@
 //! ```
 //!
 //! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] minimizes a failing one, and
-//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` shows how to find a
-//! bug with them.
+//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/recipes/your-own-service.md` shows how to
+//! find a bug with them.
 
 mod choice;
 mod coverage;

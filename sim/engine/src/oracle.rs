@@ -1,6 +1,7 @@
 //! Oracles: the properties that every run is checked for, under the names that scenarios and reports use.
 //!
-//! Each oracle states one property of the protocol (`docs/protocol.md`) in terms of events visible outside a node:
+//! Each oracle states one property of the protocol (`docs/internals/protocol.md`) in terms of events visible outside a
+//! node:
 //! messages sent, bytes that became durable, replies, and trace events. Most oracles are implemented in
 //! [`crate::ghost`] and check after every event. `linearizability`, `liveness` and `determinism` need a whole run and
 //! are decided at its end.
@@ -72,7 +73,8 @@ oracles! {
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
-    /// The proved model (`docs/proof.md`) allows this run: each step of a member is an action whose guards hold.
+    /// The proved model (`docs/internals/proof.md`) allows this run: each step of a member is an action whose guards
+    /// hold.
     /// Checked only in scenarios with the directive `refinement`.
     Refinement = "refinement",
     /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress

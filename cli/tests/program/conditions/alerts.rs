@@ -6,13 +6,13 @@ use crate::fixture::pages::{alert_of, read};
 
 #[test]
 fn every_alert_links_to_its_section_of_the_runbook() {
-    let (rules, runbook) = (read("deploy/alerts.yml"), read("docs/runbook.md"));
+    let (rules, runbook) = (read("deploy/alerts.yml"), read("docs/operations/runbook.md"));
     let sections: Vec<&str> = runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     let rules: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert_eq!(rules.len(), sections.len());
     for (rule, name) in rules.into_iter().zip(sections) {
         assert!(rule.starts_with(&format!("{}\n", alert_of(name))), "{name}: {rule}");
-        assert!(rule.contains(&format!("runbook: docs/runbook.md#{name}\n")), "{name}: {rule}");
+        assert!(rule.contains(&format!("runbook: docs/operations/runbook.md#{name}\n")), "{name}: {rule}");
     }
 }
 

@@ -1,5 +1,5 @@
-//! Provokes each condition in the table of `docs/runbook.md`, and checks that it shows in the metrics, in the log and
-//! in the findings of `ios doctor`.
+//! Provokes each condition in the table of `docs/operations/runbook.md`, and checks that it shows in the metrics, in
+//! the log and in the findings of `ios doctor`.
 
 mod alerts;
 
@@ -26,7 +26,7 @@ const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records
 /// The text that the runbook quotes for a condition. It must appear in the log and in the doctor's finding. The text
 /// is empty if the condition is only a warning.
 fn runbook_text(name: &str) -> String {
-    let runbook = read("docs/runbook.md");
+    let runbook = read("docs/operations/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
     assert!(row.ends_with(&format!("`{}` |", alert_of(name))), "{row}");
     let text = row.split(" | ").nth(3).and_then(|cell| cell.split('"').nth(1));

@@ -166,7 +166,7 @@ impl Load {
     }
 }
 
-/// Follows the steps in `docs/security.md`.
+/// Follows the steps in `docs/operations/security.md`.
 #[test]
 fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     let mut cluster = Cluster::start(3, "");

@@ -1,5 +1,6 @@
 //! Tests of the reported outcomes: every row of the outcome table in `core/src/client/mod.rs`, and all variants of H15
-//! in `docs/protocol.md`: the client reports a write as not done, but another attempt of it is executed later.
+//! in `docs/internals/protocol.md`: the client reports a write as not done, but another attempt of it is executed
+//! later.
 
 use super::*;
 use expect_test::expect;

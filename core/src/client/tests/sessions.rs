@@ -1,6 +1,7 @@
 //! Tests of sessions: opening, the limit on writes in flight, the advance of `acked`, expiry, keep-alives, and closing.
 //!
-//! A test name that begins with `f19` or `f20` refers to the fault with that number in `docs/prototype-faults.md`.
+//! A test name that begins with `f19` or `f20` refers to the fault with that number in
+//! `docs/internals/prototype-faults.md`.
 
 use super::*;
 use expect_test::expect;

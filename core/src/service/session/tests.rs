@@ -1,7 +1,7 @@
 //! Tests of exactly-once execution: duplicates, the acknowledged mark, expiry by log time, and limits. The tests
 //! apply whole batches. The *mark* of a session is the highest `acked` sequence number that its client has sent.
 //!
-//! The prefixes `f19` and `f20` of test names refer to the numbered faults in `docs/prototype-faults.md`.
+//! The prefixes `f19` and `f20` of test names refer to the numbered faults in `docs/internals/prototype-faults.md`.
 
 use super::*;
 use crate::{

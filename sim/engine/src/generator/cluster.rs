@@ -80,7 +80,7 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
 }
 
 /// With a very short log, a snapshot of many blocks would be outdated before it arrives, so the transfer would restart
-/// for ever (`docs/sweeps.md`).
+/// for ever (`docs/testing/sweeps.md`).
 pub(super) fn enlarge_blocks_for_short_log(options: &mut Options) {
     if options.length < 64 || options.length_bytes < 4096 {
         options.snapshot_block = options.snapshot_block.max(512);

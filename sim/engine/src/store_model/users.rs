@@ -1,4 +1,4 @@
-//! A reference model of users, roles, tokens and authorization, following `docs/users.md`.
+//! A reference model of users, roles, tokens and authorization, following `docs/operations/users.md`.
 //!
 //! The model does not validate names, sizes or intervals, because simulated clients send only valid ones.
 

@@ -1,5 +1,5 @@
 //! Checks each limit in the source of the core, the store and the gateway: either `sim covers` counts the runs that
-//! reach the limit, or docs/simulator.md says why those runs are not counted.
+//! reach the limit, or docs/testing/simulator.md says why those runs are not counted.
 
 use super::{GATEWAY_PREFIX, LOWERED};
 use crate::scenario::{Cluster, fields::Record};
@@ -47,14 +47,14 @@ fn every_limit_constant_is_documented() {
     for folder in ["core/src", "core/store/src", "runtime/gateway/src"] {
         collect_limits(&root.join(folder), &mut declared);
     }
-    let document = fs::read_to_string(root.join("docs/simulator.md")).unwrap();
+    let document = fs::read_to_string(root.join("docs/testing/simulator.md")).unwrap();
     let section = document.split("\n## ").find(|section| section.starts_with("Constants that")).unwrap();
     let is_constant = |span: &&str| span.split_once("::").is_some_and(|(_, name)| name == name.to_uppercase());
     let listed: BTreeSet<String> = code_spans(section).filter(is_constant).map(String::from).collect();
     let unlisted: Vec<_> = declared.difference(&listed).collect();
-    assert!(unlisted.is_empty(), "add these to `Limits`, `WorkLimits` or docs/simulator.md: {unlisted:?}");
+    assert!(unlisted.is_empty(), "add these to `Limits`, `WorkLimits` or docs/testing/simulator.md: {unlisted:?}");
     let stale: Vec<_> = listed.difference(&declared).collect();
-    assert!(stale.is_empty(), "docs/simulator.md names constants that no longer exist: {stale:?}");
+    assert!(stale.is_empty(), "docs/testing/simulator.md names constants that no longer exist: {stale:?}");
     for goal in section.lines().filter(|line| line.starts_with('|')).filter_map(|row| code_spans(row).last()) {
         assert!(crate::coverage::all().any(|(name, _)| name == goal), "{goal} is not a coverage goal");
     }
@@ -72,7 +72,7 @@ fn the_generator_lowers_every_field_of_the_limits() {
     let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
     let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
     let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
-    // `docs/simulator.md` names the tests that cover these fields instead.
+    // `docs/testing/simulator.md` names the tests that cover these fields instead.
     let not_lowered = ["progress_interval", "transaction_operations_max", "message_bytes_max", "request_memory_max"];
     let gateway_keys: Vec<String> = gateway_fields
         .filter(|field| !not_lowered.contains(field))

@@ -6,7 +6,7 @@
 //!
 //! The follower runs while another client changes keys, leases and users. Members and the follower crash, the clock
 //! jumps, and the history is compacted. Tasks are delayed, fail before or after they take effect, or take effect after
-//! their follower has crashed. The drill checks the guarantees of `docs/backup.md`:
+//! their follower has crashed. The drill checks the guarantees of `docs/operations/backup.md`:
 //!
 //! - A restore to a given moment is either refused, or yields exactly the keys, leases, users, times and authors of
 //!   that moment. That also holds if one object of the archive is missing. A damaged segment is refused.

@@ -1,6 +1,7 @@
 //! The restore drill. A new cluster is restored from a backup that was taken during the simulated run. A client of that
 //! cluster writes, takes a second backup, and writes more. The second backup is restored twice, and each time the
-//! client of the previous cluster tries to use the restored one. The drill checks these guarantees of `docs/backup.md`:
+//! client of the previous cluster tries to use the restored one. The drill checks these guarantees of
+//! `docs/operations/backup.md`:
 //!
 //! - A backup contains no old value of an overwritten key, either in the history or in a cached reply.
 //! - Members with different states do not form a cluster. No member serves a read before the cluster has started.
