@@ -11,13 +11,24 @@ use iosdb_sim::{
 };
 use std::{fs, path::PathBuf};
 
+/// The files with this extension in the folders of `scenarios/`, except `failing`, which is not committed.
+fn committed(extension: &str) -> Vec<PathBuf> {
+    let list = |folder: PathBuf| {
+        let entries = fs::read_dir(&folder).unwrap_or_else(|_| panic!("move {} into a folder", folder.display()));
+        entries.map(|entry| entry.expect("a folder can be read").path())
+    };
+    let has_extension = |file: &PathBuf| file.extension().is_some_and(|found| found == extension);
+    let folders = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios").into())
+        .filter(|path| path.is_dir() && !path.ends_with("failing") || has_extension(path));
+    let mut files: Vec<PathBuf> = folders.flat_map(list).filter(has_extension).collect();
+    assert!(!files.is_empty(), "no file ends in .{extension}");
+    files.sort();
+    files
+}
+
 #[test]
 fn every_committed_scenario_passes_and_every_line_has_an_effect() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
-    let entries = fs::read_dir(folder).expect("`scenarios/` is next to `sim/`");
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a folder can be read").path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "ios"));
-    files.sort();
+    let files = committed("ios");
     assert!(files.len() >= 12, "there are {} scenarios", files.len());
 
     let mut mismatches = Vec::new();
@@ -38,10 +49,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
 
 #[test]
 fn every_committed_exploration_trail_replays_without_a_violation() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
-    let entries = fs::read_dir(folder).expect("`scenarios/` is next to `sim/`");
-    let files = entries.map(|entry| entry.expect("a folder can be read").path());
-    for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "steps")) {
+    for file in committed("steps") {
         let trail: Trail = fs::read_to_string(&file).expect("readable file").parse().expect("valid steps");
         assert_eq!(trail.scenario.expect, Expect::Ok, "{}: a committed trail must expect no violation", file.display());
         assert_eq!(

@@ -41,12 +41,25 @@ pub struct Simulations {
     runs: Vec<Run>,
 }
 
+/// The files in the folders of `scenarios/`, as paths from `root`.
+fn committed_scenarios(root: &Path) -> std::io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for folder in fs::read_dir(root.join("scenarios"))? {
+        let folder = folder?;
+        if folder.path().is_dir() && folder.file_name() != "failing" {
+            for file in fs::read_dir(folder.path())? {
+                names.push(format!("scenarios/{}/{}", folder.file_name().display(), file?.file_name().display()));
+            }
+        }
+    }
+    Ok(names)
+}
+
 impl Simulations {
     /// With no mutant active, runs the committed scenarios (except `skipped`) and the first `seeds` seeds.
     pub fn survey(root: &Path, worker: PathBuf, seeds: u64, skipped: &[String]) -> Result<Self, String> {
-        let files = fs::read_dir(root.join("scenarios")).map_err(|error| format!("cannot read scenarios: {error}"))?;
-        let files = files.flatten().map(|file| format!("scenarios/{}", file.file_name().display()));
-        let mut names: Vec<String> = files.filter(|name| name.ends_with(".ios") && !skipped.contains(name)).collect();
+        let mut names = committed_scenarios(root).map_err(|error| format!("cannot read scenarios: {error}"))?;
+        names.retain(|name| name.ends_with(".ios") && !skipped.contains(name));
         names.sort();
         let profile = |seed: u64| if (seed + 1).is_multiple_of(BEYOND_ONE_IN) { "beyond" } else { "swarm" };
         names.extend((0..seeds).map(|seed| format!("{}:{seed}", profile(seed))));

@@ -313,7 +313,7 @@ impl World {
 
     /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
     /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
-    /// leaders (`scenarios/five-leaders-fail-in-a-row.ios`).
+    /// leaders (`scenarios/elections/five-leaders-fail-in-a-row.ios`).
     pub(super) fn observe_halt(&mut self, id: NodeId) {
         if self.processes[usize::from(id.0)].leading.is_some() {
             self.availability.last_leader.1 = self.queue.now();
