@@ -41,7 +41,8 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends the key-value pairs of each page as one message. A final message has the header, `count` and `more`.
+/// Sends the key-value pairs of each page as one message. The header, `count` and `more` come with the last pairs,
+/// as in etcd: Kubernetes stops reading when its page is full.
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     if !ranges::can_stream(&request) {
@@ -52,13 +53,19 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
     let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
     let mut pages = Pages::open(call, request, snapshot, Some(partial)).await?;
-    while let Some(kvs) = pages.next(call).await? {
+    // Only a later page with pairs shows that a page is not the last one.
+    let mut last = Vec::new();
+    while let Some(page) = pages.next(call).await? {
+        if page.is_empty() {
+            continue;
+        }
+        let kvs = std::mem::replace(&mut last, page);
         if !kvs.is_empty() {
             reply(RangeResponse { kvs, ..Default::default() });
             call.wait_for_capacity().await;
         }
     }
-    reply(RangeResponse { header, ..pages.totals(call).await? });
+    reply(RangeResponse { header, kvs: last, ..pages.totals(call).await? });
     Ok(())
 }
 

@@ -57,7 +57,13 @@ fn range_stream_sends_chunks_and_refuses_to_sort() {
     call.send(&all_keys());
     let chunks = std::iter::from_fn(|| call.next::<RangeStreamResponse>(&mut world)?.range_response);
     let shapes: Vec<_> = chunks.map(|chunk| (chunk.kvs.len(), chunk.header.is_some(), chunk.count)).collect();
-    assert_eq!(shapes, [(3, false, 0), (2, false, 0), (0, true, 5)]);
+    assert_eq!(shapes, [(3, false, 0), (2, true, 5)]);
+    for limit in [1, 3] {
+        let mut call = world.open("/etcdserverpb.KV/RangeStream", &[]);
+        call.send(&RangeRequest { limit, ..all_keys() });
+        let chunk = call.next::<RangeStreamResponse>(&mut world).unwrap().range_response.unwrap();
+        assert_eq!((chunk.kvs.len() as i64, chunk.header.is_some(), chunk.more, chunk.count), (limit, true, true, 5));
+    }
     let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..all_keys() };
     let refused = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &descending);
     assert_eq!(refused, failure(Code::Unimplemented, "RangeStream supports neither sorting nor filters"));

@@ -241,6 +241,7 @@ impl World {
                 Err(failure) => return world.check_kv_failure(context, &request, &failure),
             };
             let mut kvs = pairs.take().ok_or("a chunk follows the last one")?;
+            ensure!(kvs.is_empty() || !chunk.kvs.is_empty(), "a chunk without keys follows one with keys");
             kvs.append(&mut chunk.kvs);
             let Some(header) = chunk.header.take() else {
                 pairs.replace(Some(kvs));
