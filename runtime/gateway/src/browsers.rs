@@ -4,8 +4,8 @@
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers describe the sending page in the
 //!   headers `Origin`, `Referer` and `Sec-Fetch-Site`, but may omit any of them. Each of these headers that is present
-//!   must show that the page has this member's origin. A write needs at least one of these headers, because even a GET
-//!   can write, and an `<img>` on a no-referrer page can send a GET with none of them.
+//!   must show that the page has this member's origin. A write needs at least one of these headers, and must not be a
+//!   GET: a prefetch or a redirect sends `Sec-Fetch-Site: none`, as if the user had typed the address.
 //! - *DNS rebinding*: an attacker serves a page from `evil.example`, and then makes that name resolve to this member's
 //!   address. The browser now treats the member as same-origin with the page. The page's requests still have that name
 //!   as `Host`. So `Host` must be an IP address or a name from the configuration; an attacker can rebind neither.
@@ -65,7 +65,9 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     // except GET and HEAD. So with every other method, `*` without `Origin` indicates a non-browser client.
     let has_wildcard_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
-    has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
+    has_origin_header(request)
+        || headers.contains_key("sec-purpose")
+        || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
 }
 
 /// Refuses a read or write that a browser may have sent on behalf of another site's page. The error gives the reason.
@@ -86,9 +88,11 @@ pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Acce
     if !sites.all(|site| site == "none" || site == "same-origin") || !pages.all(same_origin) {
         return Err("a page of another site must not use this member through a browser".to_owned());
     }
+    if access == Access::Write && request.method().is_safe() {
+        return Err(format!("a browser must not write with {}; send it with POST, or use curl", request.method()));
+    }
     if access == Access::Write && !has_origin_header(request) {
-        let hint = if request.method() == Method::GET { "; send it with POST" } else { "" };
-        return Err(format!("a write from a browser needs an Origin, Referer or Sec-Fetch-Site header{hint}"));
+        return Err("a write from a browser needs an Origin, Referer or Sec-Fetch-Site header".to_owned());
     }
     Ok(())
 }
@@ -190,7 +194,19 @@ mod tests {
     }
 
     #[test]
+    fn no_browser_writes_by_get() {
+        for header in [
+            "Sec-Fetch-Site: none",
+            "Sec-Fetch-Site: same-origin",
+            "Referer: http://10.0.0.1/ui/",
+            "Sec-Purpose: prefetch",
+        ] {
+            assert_eq!(permitted("GET", &format!("Host: 10.0.0.1\r\n{header}")), (true, false), "{header}");
+        }
+    }
+
+    #[test]
     fn browser_without_origin_headers_can_only_read() {
-        assert_eq!(permitted("GET", "Host: 10.0.0.1\r\nAccept-Language: en\r\n"), (true, false));
+        assert_eq!(permitted("POST", "Host: 10.0.0.1\r\nAccept-Language: en\r\n"), (true, false));
     }
 }
