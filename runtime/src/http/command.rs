@@ -56,6 +56,11 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     Ok(Command { access, reply_format: ReplyFormat::Text(payload.clone()), payload })
 }
 
+/// Stands in for the unparsed body of a caller who is not logged in. The gateway answers such a caller's write with the
+/// store's denial, and never submits its payload.
+pub(super) const UNAUTHENTICATED: Command =
+    Command { access: Access::Write, payload: Bytes::new(), reply_format: ReplyFormat::Written };
+
 /// Parses a command line from the body, or the words of one command from the path. The words in a path are already
 /// separated by slashes, so they can contain any bytes, and none of them can inject another command.
 fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {

@@ -39,6 +39,7 @@ const PATHS_HELP: &str = "the paths are /ui/, /openapi.json, /overview, \
 pub(super) fn route(
     request: &Request<Bytes>,
     scope: Scope,
+    lacks_login: bool,
     allowed_hosts: &AllowedHosts,
     etcd_version: Version,
 ) -> Route {
@@ -54,12 +55,15 @@ pub(super) fn route(
         return Route::Respond(Response::text(200, methods).with_header("Allow", methods));
     }
     if is_key || is_command {
-        let command =
-            check_scope(scope).and_then(|()| if is_key { keys::read(request) } else { command::read(request) });
-        let checked = command.and_then(|command| {
-            let check = browsers::check(request, allowed_hosts, command.access);
-            check.map(|()| command).map_err(|why| Response::text(403, why))
+        let check_browser =
+            |access| browsers::check(request, allowed_hosts, access).map_err(|why| Response::text(403, why));
+        // Refusals come before the parser, whose work grows with the body.
+        let command = check_scope(scope).and_then(|()| check_browser(Access::Read)).and_then(|()| match is_key {
+            true => keys::read(request),
+            false if lacks_login && !request.body().is_empty() => Ok(command::UNAUTHENTICATED),
+            false => command::read(request),
         });
+        let checked = command.and_then(|command| check_browser(command.access).map(|()| command));
         return checked.map_or_else(Route::Respond, Route::Execute);
     }
     let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));

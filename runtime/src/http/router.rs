@@ -64,7 +64,8 @@ impl Router {
             }
         }
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
-            match pages::route(&request, scope, gateway.allowed_hosts(), self.version) {
+            let lacks_login = gateway.is_auth_enabled() && caller.borrowed().user().is_none();
+            match pages::route(&request, scope, lacks_login, gateway.allowed_hosts(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render(Some(right)) if gateway.is_auth_enabled() => {
                     self.unchecked_pages.insert(id, request.uri().clone());

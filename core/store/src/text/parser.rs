@@ -32,6 +32,10 @@ pub(super) struct Parser<'l> {
     depth: usize,
 }
 
+/// A place in a line, as the text before it. Only an error counts the characters, which keeps parsing linear.
+#[derive(Clone, Copy)]
+struct Position<'l>(&'l str);
+
 /// The token that ends a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Terminator {
@@ -68,9 +72,9 @@ impl<'l> Parser<'l> {
         self.rest = rest.trim_start_matches(' ');
     }
 
-    /// The position of the next word in the line, in characters, starting at 1.
-    fn position(&self) -> usize {
-        self.line[..self.line.len() - self.rest.len()].chars().count() + 1
+    /// The position of the next word in the line.
+    fn position(&self) -> Position<'l> {
+        Position(&self.line[..self.line.len() - self.rest.len()])
     }
 
     /// Parses commands up to the end of the line or the end of the enclosing branch.
@@ -134,7 +138,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a transaction after its `if`. `at` is the position of the `if`.
-    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
+    fn transaction(&mut self, at: Position<'_>, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         if self.depth == DEPTH_MAX {
             return Err(error_at(at, BadRequest::TooDeep.to_string()));
         }
@@ -253,7 +257,8 @@ impl<'l> Parser<'l> {
 }
 
 /// An error about the word at position `at`. The position is omitted for the first word of a line.
-fn error_at(at: usize, why: String) -> InvalidCommand {
+fn error_at(at: Position<'_>, why: String) -> InvalidCommand {
+    let at = at.0.chars().count() + 1;
     InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
 }
 
