@@ -40,7 +40,8 @@ pub struct Options {
     /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
     /// delay applies: the leader waits only for clients that were recently active, and for at most 4 ms.
     pub batch_interval: Span,
-    /// Whether the leader announces each commit at once, instead of announcing it in the next message that it sends.
+    /// Whether the leader announces each commit at once, unless a proposal that carries it leaves in the same turn.
+    /// Without it, the clients of a follower wait for the next proposal or heartbeat.
     pub explicit_commit: bool,
     /// Whether a batch is sent only to a quorum at first, and to the other members if the quorum does not answer in
     /// time.
@@ -212,7 +213,7 @@ impl Default for Options {
             max_batch: 1024,
             max_batch_bytes: 1 << 20,
             batch_interval: Span::ZERO,
-            explicit_commit: false,
+            explicit_commit: true,
             thrifty: Thrifty::Auto,
             delegate: Delegate::None,
             participant: Participant::Redirect,

@@ -420,7 +420,7 @@ impl<S: Service> EventLoop<S> {
             }
             match output {
                 Output::Send { to, message } => match encoder.encode(&message) {
-                    Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk()),
+                    Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk(self.node.id())),
                     Err(error) => {
                         if let Some(suppressed) = oversized_message_log.record(now) {
                             tracing::error!(%error, suppressed, "a message of this member is too large to be sent");

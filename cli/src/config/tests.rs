@@ -76,7 +76,7 @@ lease = "18ms/600ppm"
 session_ttl = "9s"
 history_bytes = 1048576
 [node]
-explicit_commit = true
+explicit_commit = false
 thrifty = "on"
 delegate = "2"
 participant = "forward"
@@ -131,7 +131,7 @@ fn every_key_sets_its_option() {
         max_batch: 11,
         max_batch_bytes: 1200,
         batch_interval: Span::millis(13),
-        explicit_commit: true,
+        explicit_commit: false,
         thrifty: Thrifty::On,
         delegate: Delegate::Rotate(2),
         participant: Participant::Forward,

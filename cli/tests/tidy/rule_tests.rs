@@ -29,7 +29,10 @@ fn tidy_tree() -> Tree {
              ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/src/lib.rs`: `extern crate` |\n",
         ),
         ("README.md", "# A `b`, c\n[Up](#a-b-c)\n<!-- test: .ci/run -->\n```sh\ncargo test --workspace\n```\n"),
-        (pages::SUMMARY, "[Faults](internals/prototype-faults.md)\n<!-- needs: systemd -->\n```sh\n# D\n```\n```toml\n```\n"),
+        (
+            pages::SUMMARY,
+            "[Faults](internals/prototype-faults.md)\n<!-- needs: systemd -->\n```sh\n# D\n```\n```toml\n```\n",
+        ),
         (".ci/run", "step tests cargo test --workspace\n"),
         ("scenarios/calm.ios", "ios-scenario 1\n# Nothing happens.\nexpect ok   # as always\n"),
     ]);

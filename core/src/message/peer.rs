@@ -344,8 +344,11 @@ impl PeerMessage {
 
     /// Whether the message travels in the bulk lane of a [link](crate::wire::Outbox). That lane is for messages that
     /// may be large, or that must not overtake a large message.
-    pub fn is_bulk(&self) -> bool {
+    pub fn is_bulk(&self, sender: NodeId) -> bool {
         match self {
+            // If it overtook its `Accept`, the follower would fetch a second copy of the batch. But the leader's window
+            // waits for a delegate's `Chosen`, which must not queue behind forwarded writes.
+            PeerMessage::Chosen { view, .. } => view.node == sender,
             PeerMessage::Forward { forward_options, .. } => !forward_options.is_urgent,
             PeerMessage::Accept { .. }
             | PeerMessage::AcceptDigest(_)

@@ -19,11 +19,14 @@ use super::{
 };
 use crate::{
     batch::{Batch, Stamp},
-    ids::{Incarnation, Index, NodeId, View},
+    ids::{Digest, Incarnation, Index, NodeId, View},
     time::{Span, Time},
     unix_time::UnixTime,
 };
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
 
 /// The longest step that log time takes between two stamps.
 pub const STAMP_STEP_MAX: Span = Span::secs(1);
@@ -51,6 +54,8 @@ pub(super) struct Leader {
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
     pub(super) is_window_open: bool,
     pub(super) window: Window,
+    /// The batches chosen in this turn that no proposal has announced. Empty without `explicit_commit`.
+    pub(super) unannounced: Vec<(Index, Digest)>,
     /// When this node became the leader.
     pub(super) elected_at: Time,
     /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
@@ -118,6 +123,7 @@ impl Leader {
             recovered_until,
             is_window_open: false,
             window: Window::new(first),
+            unannounced: Vec::new(),
             elected_at: now,
             was_elected_by_phase2_quorum: false,
             round: 0,

@@ -418,6 +418,9 @@ impl Replica {
         self.forward_queued(turn, has_executed);
         self.request_read_index(turn);
         self.propose_ready(turn, next_expiry, has_executed, execution_time);
+        if self.wants_to_announce() {
+            self.announce_chosen(turn);
+        }
         self.confirm_reads(turn);
         if self.wants_high_water() {
             self.begin_quorum_reads(turn);
@@ -431,6 +434,7 @@ impl Replica {
     /// Whether [`Replica::end_turn`] has something to do now.
     pub fn wants_turn(&self, now: Time, next_expiry: Option<Time>) -> bool {
         self.wants_proposal(now, next_expiry)
+            || self.wants_to_announce()
             || self.wants_confirm()
             || self.forwards.wants_to_send(now)
             || self.wants_high_water()

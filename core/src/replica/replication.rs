@@ -140,6 +140,9 @@ impl Replica {
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
             turn.send_with(with_batch, || accept().message());
             turn.send_with(with_digest, || accept().retransmission(0));
+            if targets.is_none() {
+                self.role.leader_mut().unannounced.retain(|(chosen, _)| *chosen > commit_index);
+            }
         } else {
             turn.send(
                 NodeSet::only(coordinator),
@@ -231,9 +234,22 @@ impl Replica {
         }
         turn.note(Note::Chosen { view, index, digest });
         if self.options.explicit_commit {
-            turn.send_with(self.others(), || PeerMessage::Chosen { view, index, digest });
+            leader.unannounced.push((index, digest));
         }
         self.commit(turn, index, Learned::Counted);
+    }
+
+    pub(super) fn wants_to_announce(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if !leader.unannounced.is_empty())
+    }
+
+    /// Tells the followers what was chosen in this turn. A chosen batch stays chosen in every later view, so the
+    /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
+    pub(super) fn announce_chosen(&mut self, turn: &mut Turn) {
+        let (others, Leader { view, unannounced, .. }) = (self.others(), self.role.leader_mut());
+        for (index, digest) in unannounced.drain(..) {
+            turn.send_with(others, || PeerMessage::Chosen { view: *view, index, digest });
+        }
     }
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs

@@ -1,5 +1,5 @@
-//! Tests a forwarded write whose message arrives twice. If the write was refused the first time, it must never be
-//! executed. So the leader rejects the duplicate message.
+//! Tests forwarded writes. A write that was refused must never be executed, so the leader rejects a duplicate of its
+//! message.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -82,4 +82,18 @@ fn duplicate_of_refused_write_is_not_executed() {
     assert_eq!(cluster.observer.0, [Refusal::OVERLOADED]);
     cluster.deliver(copy);
     cluster.run_for(Span::secs(10));
+}
+
+#[test]
+fn write_at_a_follower_waits_for_no_timer() {
+    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let options = Options { participant: Participant::Forward, ..Options::default() };
+    let mut cluster: RamCluster<_, _> =
+        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Refusals(Vec::new()));
+    cluster.start_all();
+    assert!(cluster.elect(NodeId(0)));
+    cluster.run_for(Span::secs(1));
+    let before = cluster.now;
+    cluster.write(NodeId(1), Bytes::from("short"));
+    assert_eq!(cluster.now, before);
 }

@@ -68,6 +68,7 @@ fn default_options() -> Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
         thrifty: Thrifty::Off,
         slow_request: Span::ZERO,
+        explicit_commit: false,
         ..Options::default()
     }
 }

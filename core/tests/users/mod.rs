@@ -47,7 +47,9 @@ impl World {
 
     fn with_participant(participant: Participant) -> Self {
         let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
-        let options = Options { participant, snapshot_interval: 8, length: 32, ..Options::default() };
+        // Without announcements followers lag, as some of the tests need.
+        let options =
+            Options { participant, explicit_commit: false, snapshot_interval: 8, length: 32, ..Options::default() };
         let mut cluster =
             RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Snapshots::default());
         cluster.start_all();

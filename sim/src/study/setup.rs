@@ -222,6 +222,8 @@ impl Setup {
             snapshot_interval: self.conditions.snapshot_interval,
             journal,
             addresses,
+            // Only a mode whose clients wait at followers pays for announcements.
+            explicit_commit: false,
             ..Options::default()
         };
         (self.mode.set)(&mut options);

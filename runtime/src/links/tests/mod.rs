@@ -111,7 +111,7 @@ impl PeerSide {
 
     fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let mut encoder = Encoder::default();
-        self.peers.send(Time(1), NodeSet::only(to), encoder.encode(message).unwrap(), message.is_bulk());
+        self.peers.send(Time(1), NodeSet::only(to), encoder.encode(message).unwrap(), message.is_bulk(self.id));
     }
 
     fn has_received(&self, peer: u8, message: &PeerMessage) -> bool {

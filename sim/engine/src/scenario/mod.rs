@@ -225,6 +225,7 @@ impl Default for Cluster {
                     seal_idle: Span::millis(5),
                     ..JournalOptions::default()
                 },
+                explicit_commit: false,
                 max_batch: 64,
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,

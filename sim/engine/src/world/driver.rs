@@ -379,7 +379,7 @@ impl World {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         self.check_traffic(from, to, &message);
-        if self.resources.has_limits && message.is_bulk() {
+        if self.resources.has_limits && message.is_bulk(from) {
             return self.send_bulk(from, to, key, message);
         }
         let leaves_at = self.departure_time((from.0, to.0), || message_bytes(&message));
