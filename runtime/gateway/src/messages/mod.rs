@@ -1,6 +1,6 @@
 //! The messages of etcd and of Ios, generated from the definitions in `runtime/gateway/proto`.
 //!
-//! `UPDATE_EXPECT=1 cargo test -p iosdb-gateway --test generated` regenerates them.
+//! `UPDATE_EXPECT=1 cargo run -p codegen --features compiler` regenerates them.
 
 #[rustfmt::skip]
 pub mod authpb;

@@ -26,9 +26,13 @@ fn files(root: &Path) -> Vec<String> {
     ETCD_FILES.into_iter().map(str::to_owned).chain(ios_files).collect()
 }
 
-#[test]
-fn generated_messages_match_their_definitions() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+fn main() {
+    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    check_messages(&gateway);
+    check_openapi(&gateway);
+}
+
+fn check_messages(root: &Path) {
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
     compiler.include_imports(true).open_files(files(root)).expect("the definitions are valid");
     let definitions = compiler.file_descriptor_set();
@@ -45,9 +49,7 @@ fn generated_messages_match_their_definitions() {
     assert_up_to_date(&root.join("src/messages/definitions.bin"), &compiler.encode_file_descriptor_set());
 }
 
-#[test]
-fn openapi_file_matches_the_definitions() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+fn check_openapi(root: &Path) {
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
     compiler.include_source_info(true).open_files(files(root)).expect("the definitions are valid");
     let path = root.join("../../docs/reference/openapi.json");
@@ -63,7 +65,7 @@ fn assert_up_to_date(path: &Path, expected: &[u8]) {
     let committed = fs::read(path).unwrap_or_default();
     assert!(
         committed == expected,
-        "{} differs from its definitions; run this test with UPDATE_EXPECT=1",
+        "{} differs from its definitions; run: UPDATE_EXPECT=1 cargo run -p codegen --features compiler",
         path.display()
     );
 }
