@@ -50,7 +50,8 @@ impl From<Exit> for ExitCode {
 }
 
 /// The error of a command: its exit code and message.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct CommandError {
     pub exit: Exit,
     /// Empty if nothing should be printed, for example after a broken pipe.
@@ -139,12 +140,6 @@ impl From<ReplyError> for CommandError {
 impl From<LaunchError> for CommandError {
     fn from(error: LaunchError) -> Self {
         Self::new(Exit::Error, error.to_string())
-    }
-}
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

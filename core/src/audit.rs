@@ -8,18 +8,11 @@ use alloc::{format, string::String};
 use core::fmt;
 
 /// The first contradiction that an audit has found.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Inconsistency(pub String);
 
 pub type AuditResult = Result<(), Inconsistency>;
-
-impl fmt::Display for Inconsistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl core::error::Error for Inconsistency {}
 
 /// Compares a stored value with the value that was computed from scratch.
 pub fn compare<T: PartialEq + fmt::Debug>(name: &str, stored: T, computed: T) -> AuditResult {

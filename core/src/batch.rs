@@ -89,16 +89,9 @@ pub enum Command<P = Bytes> {
 }
 
 /// The error for bytes that are not a valid batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the bytes are not a batch")]
 pub struct BatchError;
-
-impl fmt::Display for BatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the bytes are not a batch")
-    }
-}
-
-impl core::error::Error for BatchError {}
 
 // The first byte of a batch.
 const NOOP: u8 = 0;

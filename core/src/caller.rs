@@ -69,16 +69,9 @@ impl fmt::Debug for Credentials {
 
 /// The error for a user name that is too long or has control characters. Such a name is not truncated, because the
 /// result might be another user's name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a user name has at most {} bytes, and no control characters", Caller::USER_MAX)]
 pub struct UserNameError;
-
-impl fmt::Display for UserNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a user name has at most {} bytes, and no control characters", Caller::USER_MAX)
-    }
-}
-
-impl core::error::Error for UserNameError {}
 
 impl Caller {
     pub const ANONYMOUS: Caller = Caller(None);

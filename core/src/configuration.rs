@@ -84,16 +84,9 @@ impl fmt::Display for Lease {
 }
 
 /// The error for text that is not a lease.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("\"{0}\" is not a lease, such as 300ms/500ppm")]
 pub struct LeaseConfigError(String);
-
-impl fmt::Display for LeaseConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\" is not a lease, such as 300ms/500ppm", self.0)
-    }
-}
-
-impl core::error::Error for LeaseConfigError {}
 
 impl FromStr for Lease {
     type Err = LeaseConfigError;
@@ -115,31 +108,48 @@ pub struct Configuration {
 }
 
 /// The reason why a configuration, or a [`Change`] of it, is invalid.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigurationError {
     /// A member is listed twice.
+    #[error("member {0} is listed twice; every node needs its own id")]
     DuplicateMember(NodeId),
     /// A member's id is too large.
+    #[error("member {0}: ids go from 0 to {last}", last = NodeId::LIMIT - 1)]
     IdTooLarge(NodeId),
     /// The quorum system does not fit the members.
+    #[error("{0}")]
     Quorum(QuorumError),
     /// The window is not within 1 to [`WINDOW_MAX`].
+    #[error("window {0} is not within 1 to {WINDOW_MAX}")]
     Window(u64),
     /// The session lifetime is below [`SESSION_TTL_MIN`].
+    #[error("session_ttl {0} is below the shortest, {SESSION_TTL_MIN}")]
     SessionTtl(Span),
     /// The lease's duration or clock error is out of bounds.
+    #[error(
+        "lease {0} is not within {min} to {max} and 0 to {ppm}ppm",
+        min = Lease::DURATION_RANGE.0,
+        max = Lease::DURATION_RANGE.1,
+        ppm = Lease::CLOCK_ERROR_PPM_MAX
+    )]
     Lease(Lease),
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
+    #[error("an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {0}")]
     Application(usize),
     /// A change asks for a cluster [level] (a version of the log entries) that this program does not support.
+    #[error("level {0} is not within {first} to {last}", first = level::FIRST_LEVEL, last = level::NEWEST_LEVEL)]
     Level(u32),
     /// A change specifies a different application.
+    #[error("the application of a cluster never changes")]
     OtherApplication,
     /// A change shortens the session lifetime. The value is the current lifetime.
+    #[error("session_ttl may only grow, because clients rely on its present value, {0}")]
     ShorterTtl(Span),
     /// A change does not list exactly one disk for each member, or lists a disk twice.
+    #[error("each member needs a disk of its own")]
     Disks,
     /// A change does not have valid addresses for each member.
+    #[error("each member needs addresses of printable ASCII without spaces, 261 characters at most")]
     Addresses,
 }
 
@@ -152,45 +162,6 @@ pub const DEFAULT_HISTORY_BYTES: u64 = 1 << 40;
 
 /// The longest name of an application, in bytes.
 pub const APPLICATION_NAME_MAX: usize = 64;
-
-impl fmt::Display for ConfigurationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigurationError::DuplicateMember(node) => {
-                write!(f, "member {node} is listed twice; every node needs its own id")
-            }
-            ConfigurationError::IdTooLarge(node) => write!(f, "member {node}: ids go from 0 to {}", NodeId::LIMIT - 1),
-            ConfigurationError::Quorum(error) => error.fmt(f),
-            ConfigurationError::Window(window) => write!(f, "window {window} is not within 1 to {WINDOW_MAX}"),
-            ConfigurationError::SessionTtl(ttl) => {
-                write!(f, "session_ttl {ttl} is below the shortest, {SESSION_TTL_MIN}")
-            }
-            ConfigurationError::Lease(lease) => write!(
-                f,
-                "lease {lease} is not within {} to {} and 0 to {}ppm",
-                Lease::DURATION_RANGE.0,
-                Lease::DURATION_RANGE.1,
-                Lease::CLOCK_ERROR_PPM_MAX
-            ),
-            ConfigurationError::Application(length) => {
-                write!(f, "an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {length}")
-            }
-            ConfigurationError::Level(level) => {
-                write!(f, "level {level} is not within {} to {}", level::FIRST_LEVEL, level::NEWEST_LEVEL)
-            }
-            ConfigurationError::OtherApplication => f.write_str("the application of a cluster never changes"),
-            ConfigurationError::ShorterTtl(ttl) => {
-                write!(f, "session_ttl may only grow, because clients rely on its present value, {ttl}")
-            }
-            ConfigurationError::Addresses => {
-                f.write_str("each member needs addresses of printable ASCII without spaces, 261 characters at most")
-            }
-            ConfigurationError::Disks => f.write_str("each member needs a disk of its own"),
-        }
-    }
-}
-
-impl core::error::Error for ConfigurationError {}
 
 impl Default for ConfigurationDraft {
     /// One member, majority quorums, and the documented defaults for the rest.

@@ -15,16 +15,9 @@ impl NodeId {
 }
 
 /// The error for a number that is too large for a [`NodeId`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("node id {}: ids go from 0 to {}", .0, NodeId::LIMIT - 1)]
 pub struct ParseNodeIdError(pub u8);
-
-impl fmt::Display for ParseNodeIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node id {}: ids go from 0 to {}", self.0, NodeId::LIMIT - 1)
-    }
-}
-
-impl core::error::Error for ParseNodeIdError {}
 
 /// Ids from peers, clients and disks are checked here, because sets and tables rely on the limit.
 impl TryFrom<u8> for NodeId {

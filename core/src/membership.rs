@@ -12,7 +12,6 @@ use crate::{
     time::Span,
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
-use core::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use crate::address::Addresses;
@@ -112,48 +111,33 @@ pub struct Edit {
 }
 
 /// The reason why an edit cannot be applied to a cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EditError {
     /// The cluster is still waiting for its initial members.
+    #[error("the cluster is not bootstrapped yet, and bootstrap needs all members")]
     NotBootstrapped,
     /// The edit moves or replaces a member that does not exist.
+    #[error("{0} is not a member")]
     NotAMember(NodeId),
     /// No learner with this id is connected.
+    #[error(
+        "no new disk waits for a vote as {0}; unless `ios status` shows that {0} already works, run on its \
+         machine: ios serve --id {id} --config FILE --data DIR --join HOST:PORT",
+        id = .0.0
+    )]
     NotJoined(NodeId),
     /// After the edit, these two members would both have this address.
+    #[error("{0} and {1} would both have the address {2}")]
     SameAddress(NodeId, NodeId, String),
     /// The edit changes the members but keeps a quorum system that is specific to the current members.
+    #[error(
+        "the quorum system {0} is specific to the current members, so a membership change needs a new \
+         one; add --quorum SYSTEM"
+    )]
     NeedsNewQuorumSystem(QuorumSpec),
+    #[error("{0}")]
     Invalid(ConfigurationError),
 }
-
-impl fmt::Display for EditError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EditError::NotBootstrapped => {
-                f.write_str("the cluster is not bootstrapped yet, and bootstrap needs all members")
-            }
-            EditError::NotAMember(id) => write!(f, "{id} is not a member"),
-            EditError::NotJoined(id) => write!(
-                f,
-                "no new disk waits for a vote as {id}; unless `ios status` shows that {id} already works, run on its \
-                 machine: ios serve --id {} --config FILE --data DIR --join HOST:PORT",
-                id.0
-            ),
-            EditError::SameAddress(one, other, address) => {
-                write!(f, "{one} and {other} would both have the address {address}")
-            }
-            EditError::NeedsNewQuorumSystem(quorum) => write!(
-                f,
-                "the quorum system {quorum} is specific to the current members, so a membership change needs a new \
-                 one; add --quorum SYSTEM"
-            ),
-            EditError::Invalid(error) => error.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for EditError {}
 
 /// The state of a change, as a roster shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

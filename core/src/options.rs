@@ -237,21 +237,14 @@ impl Default for Options {
 }
 
 /// An option with an invalid value.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("option {name}: {why}")]
 pub struct OptionError {
     /// The name as in `ios.toml`.
     pub name: &'static str,
     /// Why the value is invalid, stated as the rule that it must follow.
     pub why: &'static str,
 }
-
-impl fmt::Display for OptionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "option {}: {}", self.name, self.why)
-    }
-}
-
-impl core::error::Error for OptionError {}
 
 impl Options {
     /// Whether a leader selects members by latency, for thrifty sends or delegation.

@@ -40,7 +40,6 @@ use crate::{
     service::{Machine, Service},
 };
 use alloc::{collections::BTreeMap, vec, vec::Vec};
-use core::fmt;
 
 /// Recovery assumes that no disk has ignored a sync. Tolerating such a disk would require reports from a phase 1
 /// quorum, and the surviving disks might not form one.
@@ -96,44 +95,24 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
 }
 
 /// The reason why no state can be recovered from a set of disks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// This disk has never been part of a running cluster.
+    #[error("the disk of {0} has never been part of a running cluster, so it holds no new write")]
     NotBootstrapped(NodeId),
     /// This disk belongs to a different cluster than the first disk.
+    #[error("the disk of {0} belongs to a different cluster than the first disk")]
     OtherCluster(NodeId),
     /// One disk of this member was added twice, or together with a copy of it.
+    #[error("two directories are copies of one disk of {0}: pass only the most recently used one")]
     DuplicateDisk(NodeId),
     /// This disk was not sealed when it was read.
+    #[error("the disk of {0} is not sealed: its member could resume, and its later writes would be lost")]
     NotSealed(NodeId),
     /// No disk has either an undamaged snapshot or a log that starts at the first index.
+    #[error("no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead")]
     NoState,
 }
-
-impl fmt::Display for RecoveryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RecoveryError::NotBootstrapped(node) => {
-                write!(f, "the disk of {node} has never been part of a running cluster, so it holds no new write")
-            }
-            RecoveryError::OtherCluster(node) => {
-                write!(f, "the disk of {node} belongs to a different cluster than the first disk")
-            }
-            RecoveryError::DuplicateDisk(node) => {
-                write!(f, "two directories are copies of one disk of {node}: pass only the most recently used one")
-            }
-            RecoveryError::NotSealed(node) => write!(
-                f,
-                "the disk of {node} is not sealed: its member could resume, and its later writes would be lost"
-            ),
-            RecoveryError::NoState => f.write_str(
-                "no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead",
-            ),
-        }
-    }
-}
-
-impl core::error::Error for RecoveryError {}
 
 /// Decides and executes the log of a cluster from the surviving disks.
 #[derive(Clone, Debug)]

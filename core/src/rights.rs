@@ -1,7 +1,7 @@
 //! Authorization types: required rights and denial reasons. The [service](crate::service::Service::authorize) makes the
 //! decisions.
 
-use core::{fmt, num::NonZeroU32};
+use core::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 /// The text with which the audit log describes a denied request, if the denial concerns the request's caller or session
@@ -34,24 +34,17 @@ pub enum Action<'a> {
 }
 
 /// Why authentication or authorization failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Denial {
     /// The caller has presented no credentials.
+    #[error("authentication is on, and the request has no user; with ios, add --user NAME")]
     NoUser,
     /// The password or token is wrong, or no longer valid.
+    #[error("the user name, password or token is wrong, or no longer valid")]
     Credentials,
     /// The user lacks a right.
+    #[error("permission denied; `ios user show NAME` lists the rights of a user")]
     Forbidden,
-}
-
-impl fmt::Display for Denial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Denial::NoUser => "authentication is on, and the request has no user; with ios, add --user NAME",
-            Denial::Credentials => "the user name, password or token is wrong, or no longer valid",
-            Denial::Forbidden => "permission denied; `ios user show NAME` lists the rights of a user",
-        })
-    }
 }
 
 /// Whether authentication is enabled, and the revision number of the users and roles.

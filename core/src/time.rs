@@ -139,16 +139,9 @@ impl fmt::Debug for Time {
 }
 
 /// The error for text that is not a duration.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns")]
 pub struct ParseSpanError;
-
-impl fmt::Display for ParseSpanError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns")
-    }
-}
-
-impl core::error::Error for ParseSpanError {}
 
 impl FromStr for Span {
     type Err = ParseSpanError;

@@ -5,7 +5,6 @@
 //! for each unit.
 
 use crate::time::Span;
-use core::fmt;
 
 /// The names of a unit, and its size in nanoseconds or bytes.
 type Unit = (&'static [&'static str], u64);
@@ -38,25 +37,16 @@ const SIZE_UNITS: [Unit; 9] = [
 ];
 
 /// Why a text cannot be parsed as a duration or as a size.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnitError {
+    #[error("a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d")]
     NotDuration,
+    #[error("a size is a number of bytes, or a number and a unit, such as 16MB or 2GiB")]
     NotSize,
     /// The number of nanoseconds or bytes does not fit in 64 bits.
+    #[error("the number is too large")]
     TooLarge,
 }
-
-impl fmt::Display for UnitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            UnitError::NotDuration => "a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d",
-            UnitError::NotSize => "a size is a number of bytes, or a number and a unit, such as 16MB or 2GiB",
-            UnitError::TooLarge => "the number is too large",
-        })
-    }
-}
-
-impl core::error::Error for UnitError {}
 
 /// Parses a duration, such as `90s`, `1.5h` or `1h30m`. Larger units come first. Only `0` may omit the unit.
 pub fn duration(text: &str) -> Result<Span, UnitError> {

@@ -64,16 +64,9 @@ impl fmt::Display for UnixTime {
 }
 
 /// The error for text that is not a time of day.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a time needs a date and a time zone, as in 2026-12-28T11:40Z or 2026-12-28T12:40:05+01:00")]
 pub struct ParseTimeError;
-
-impl fmt::Display for ParseTimeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a time needs a date and a time zone, as in 2026-12-28T11:40Z or 2026-12-28T12:40:05+01:00")
-    }
-}
-
-impl core::error::Error for ParseTimeError {}
 
 /// RFC 3339, with optional seconds. The zone is required: if the parser guessed the zone wrongly, reverting keys to the
 /// parsed time would miss the intended time by hours.

@@ -39,7 +39,6 @@ use rustix::{
     io::Errno,
 };
 use std::{
-    fmt,
     fs::{self, File},
     io::{self, Read, Write},
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
@@ -73,32 +72,53 @@ pub struct Directory {
     last_read: Option<(FileId, File)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
+    #[error("data directory {0} does not exist. {NO_DATA_ADVICE}")]
     Missing(PathBuf),
     /// The directory exists, but was never formatted.
+    #[error("data directory {0} is empty. {NO_DATA_ADVICE}")]
     Blank(PathBuf),
     /// The directory already belongs to a node.
+    #[error(
+        "data directory {0} holds a member's data already. Formatting would destroy that data; start the \
+         member without formatting"
+    )]
     Formatted(PathBuf),
     /// The directory holds files that do not belong to a node.
+    #[error(
+        "directory {path} holds \"{found}\", which does not belong to a member; choose an empty or a new directory"
+    )]
     Foreign {
         path: PathBuf,
         /// One of these files.
         found: String,
     },
+    #[error(
+        "data directory {path} is in use by another process{}, and two processes on one directory would corrupt it. \
+         Stop the other process first{}",
+        pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default(),
+        pid.map(|pid| format!(": kill {pid}")).unwrap_or_default()
+    )]
     Locked {
         path: PathBuf,
         /// The process id from the lock file, if it has one.
         pid: Option<u32>,
     },
     /// The directory's node kept no journal, so its promises and votes are lost.
+    #[error(
+        "data directory {0} was used without a journal (`forget` in [unsafe]), so this member has lost its \
+         votes and cannot rejoin its cluster. Set up a new cluster with new data directories"
+    )]
     UsedWithoutJournal(PathBuf),
     /// The process runs as root, but the directory belongs to another user.
-    OtherOwner {
-        path: PathBuf,
-        owner: Owner,
-    },
+    #[error("data directory {path} belongs to {owner}, who could not use the files that root would write there")]
+    OtherOwner { path: PathBuf, owner: Owner },
     /// A system call failed.
+    #[error(
+        "cannot {operation} {path}: {error}{}",
+        advice_for(path, error).map(|advice| format!("; {advice}")).unwrap_or_default()
+    )]
     Unusable {
         /// The file or directory concerned.
         path: PathBuf,
@@ -111,51 +131,6 @@ pub enum DirectoryError {
 /// Advice for a directory without data. A cluster refuses a member that returns with a newly formatted directory.
 const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: a \
     cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
-
-impl fmt::Display for DirectoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Missing(path) => write!(f, "data directory {} does not exist. {NO_DATA_ADVICE}", path.display()),
-            Self::Blank(path) => write!(f, "data directory {} is empty. {NO_DATA_ADVICE}", path.display()),
-            Self::Formatted(path) => write!(
-                f,
-                "data directory {} holds a member's data already. Formatting would destroy that data; start the \
-                 member without formatting",
-                path.display()
-            ),
-            Self::Foreign { path, found } => write!(
-                f,
-                "directory {} holds \"{found}\", which does not belong to a member; choose an empty or a new directory",
-                path.display()
-            ),
-            Self::Locked { path, pid } => {
-                write!(f, "data directory {} is in use by another process", path.display())?;
-                if let Some(pid) = pid {
-                    write!(f, " (pid {pid})")?;
-                }
-                f.write_str(", and two processes on one directory would corrupt it. Stop the other process first")?;
-                pid.map_or(Ok(()), |pid| write!(f, ": kill {pid}"))
-            }
-            Self::UsedWithoutJournal(path) => write!(
-                f,
-                "data directory {} was used without a journal (`forget` in [unsafe]), so this member has lost its \
-                 votes and cannot rejoin its cluster. Set up a new cluster with new data directories",
-                path.display()
-            ),
-            Self::OtherOwner { path, owner } => write!(
-                f,
-                "data directory {} belongs to {owner}, who could not use the files that root would write there",
-                path.display()
-            ),
-            Self::Unusable { path, operation, error } => {
-                write!(f, "cannot {operation} {}: {error}", path.display())?;
-                advice_for(path, error).map_or(Ok(()), |advice| write!(f, "; {advice}"))
-            }
-        }
-    }
-}
-
-impl std::error::Error for DirectoryError {}
 
 /// Advice for an error at `path`, if there is any.
 fn advice_for(path: &Path, error: &io::Error) -> Option<String> {

@@ -34,7 +34,7 @@ use iosdb_net::{
 use mio::{Poll, Waker};
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    io,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
@@ -123,52 +123,36 @@ pub struct ClientPorts {
 }
 
 /// Why a server cannot start. The messages say what to do.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The data directory cannot be used.
+    #[error(transparent)]
     Directory(DirectoryError),
     /// The node cannot be opened with the data in its directory.
+    #[error("data directory {data}: {error}")]
     Open { data: PathBuf, error: OpenError },
     /// Binding or listening failed.
-    Listen(ListenError),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
     /// A file for TLS cannot be used.
+    #[error("cannot serve TLS: {0}")]
     Tls(TlsFileError),
     /// A plaintext port would listen on a non-loopback address. `kind` says whom the port serves, such as "peers".
+    #[error(
+        "not listening for {kind} on {address} without requiring TLS: anyone who reaches that address could \
+         read and write all data"
+    )]
     Insecure { address: SocketAddr, kind: &'static str },
     /// `peers` has no address for this member.
+    #[error("{0} is not among the members, so it has no address to listen on")]
     NoAddress(NodeId),
     /// Another system call failed.
+    #[error("cannot {operation}: {error}")]
     System {
         /// The attempted action, for the message.
         operation: &'static str,
         error: io::Error,
     },
-}
-
-impl fmt::Display for ServerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(error) => error.fmt(f),
-            Self::Open { data, error } => write!(f, "data directory {}: {error}", data.display()),
-            Self::Listen(error) => error.fmt(f),
-            Self::Tls(bad) => write!(f, "cannot serve TLS: {bad}"),
-            Self::Insecure { address, kind } => write!(
-                f,
-                "not listening for {kind} on {address} without requiring TLS: anyone who reaches that address could \
-                 read and write all data"
-            ),
-            Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
-            Self::System { operation, error } => write!(f, "cannot {operation}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ServerError {}
-
-impl From<ListenError> for ServerError {
-    fn from(error: ListenError) -> Self {
-        Self::Listen(error)
-    }
 }
 
 #[derive(Debug)]

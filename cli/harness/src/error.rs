@@ -3,7 +3,8 @@
 use std::fmt;
 
 /// A sentence for the user: what has failed, and why.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct LaunchError(pub(crate) String);
 
 impl LaunchError {
@@ -11,11 +12,3 @@ impl LaunchError {
         Self(format!("cannot {action}: {cause}"))
     }
 }
-
-impl fmt::Display for LaunchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for LaunchError {}

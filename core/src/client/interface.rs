@@ -215,26 +215,17 @@ impl fmt::Display for WhyNotDone {
 }
 
 /// The reason why an outcome is unknown.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WhyUnknown {
     /// The request was sent, and no answer came in time.
+    #[error("it was sent, but no answer came in time")]
     Deadline,
     /// The session expired before an answer came.
+    #[error("it was sent, but the session expired before an answer came")]
     Expired,
     /// The last attempt was refused, but an earlier one may have been executed.
+    #[error("an earlier attempt may have taken effect; the last one was refused: {0}")]
     Refused(Refusal),
-}
-
-impl fmt::Display for WhyUnknown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WhyUnknown::Deadline => f.write_str("it was sent, but no answer came in time"),
-            WhyUnknown::Expired => f.write_str("it was sent, but the session expired before an answer came"),
-            WhyUnknown::Refused(refusal) => {
-                write!(f, "an earlier attempt may have taken effect; the last one was refused: {refusal}")
-            }
-        }
-    }
 }
 
 /// A trace event of a client.

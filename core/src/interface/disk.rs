@@ -92,24 +92,17 @@ pub enum DiskResult {
 }
 
 /// An error reported by the disk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum DiskError {
+    #[error("input/output error")]
     Io,
+    #[error("no space left")]
     Full,
+    #[error("the file system is read-only")]
     ReadOnly,
     /// A file would exceed the size limit of the process or of the file system.
+    #[error("the file is larger than `ulimit -f` or the file system permits")]
     TooLarge,
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            DiskError::Io => "input/output error",
-            DiskError::Full => "no space left",
-            DiskError::ReadOnly => "the file system is read-only",
-            DiskError::TooLarge => "the file is larger than `ulimit -f` or the file system permits",
-        })
-    }
 }
 
 /// Synchronous reads, used while a node opens.

@@ -4,24 +4,47 @@ use crate::{
     ids::NodeId,
     interface::{DiskError, FileId},
 };
-use core::fmt;
 
 /// The reason why a data directory cannot be opened. Its text tells the operator what to do.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
     /// The directory is empty.
+    #[error(
+        "the data directory is empty. If this member has served before, its disk is missing or not mounted. A \
+         cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts \
+         with --init"
+    )]
     NotFormatted,
     /// There are segments, but no identity file.
+    #[error(
+        "the data directory holds a log but no identity file, so this member has lost its votes and cannot \
+         rejoin. If the file was moved, put it back. Otherwise the other members go on without this member"
+    )]
     IdentityMissing,
     /// No two slots of the identity file agree. Each slot holds one copy of the identity.
+    #[error(
+        "the identity file is damaged: {readable} of its slots are readable and no two of them agree. The \
+         votes of this member are lost, and starting without them could lose data. Check the disk; the others \
+         go on without this member"
+    )]
     IdentityUnreadable {
         /// Number of readable slots.
         readable: usize,
     },
     /// The log has a used segment that the identity file does not list, or an acceptance from a later epoch. So the
     /// identity file has lost a write.
+    #[error(
+        "the identity file is older than the log, so votes of this member are lost, and starting without them \
+         could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; the \
+         other members go on without this member"
+    )]
     IdentityOutdated,
     /// The directory belongs to another node.
+    #[error(
+        "the data directory belongs to {found}, not to {wanted}. Start the member with --id {}, or give \
+         {wanted} its own directory with --data",
+        found.0
+    )]
     ForeignNode {
         /// The node that the directory belongs to.
         found: NodeId,
@@ -29,6 +52,12 @@ pub enum JournalError {
         wanted: NodeId,
     },
     /// The directory was formatted for a different cluster-wide configuration.
+    #[error(
+        "the data directory was formatted with other members or other settings in [cluster] (hash \
+         {found:016x}, now {wanted:016x}). Give the configuration that the directory was formatted with, or \
+         copy the file `genesis` from another member's data directory into this directory. Remove the \
+         directory and format it again only if this member has never been in a running cluster"
+    )]
     ForeignGenesis {
         /// Hash of the configuration that the directory was formatted for.
         found: u64,
@@ -36,88 +65,42 @@ pub enum JournalError {
         wanted: u64,
     },
     /// This disk is an old copy. The cluster has seen a later incarnation of this member, and so has refused the disk.
+    #[error(
+        "this data directory is an old copy: the cluster has seen a newer copy, and has refused the old copy \
+         permanently. Start the member with the directory that it used last. If that directory is lost, the \
+         other members go on without this member"
+    )]
     Retired,
     /// `ios recover seal` has sealed the disk, so its member never votes again.
+    #[error(
+        "the data directory is sealed: `ios recover seal` has promised that this member never votes again, so \
+         that a new cluster can take the place of the old one. `ios recover build` reads its data. The member \
+         of the new cluster needs a data directory of its own"
+    )]
     Sealed,
     /// A segment was written on another disk.
+    #[error(
+        "{file} was written on another disk. Data directories cannot be mixed: put back the files that belong \
+         here"
+    )]
     ForeignSegment { file: FileId },
     /// A file was written by a version of Ios that uses another format.
+    #[error(
+        "{file} has format {version}, and this version of Ios reads format {} only. Start the version of Ios \
+         that wrote the file",
+        super::FORMAT_VERSION
+    )]
     OtherVersion { file: FileId, version: u32 },
     /// The directory cannot be listed.
+    #[error(
+        "the data directory cannot be listed: {0}. Check that the directory exists and is readable, and \
+         check the disk"
+    )]
     ListFailed(DiskError),
     /// The identity file cannot be read.
+    #[error(
+        "the identity file cannot be read: {0}. Check the disk; the member can start again once the file \
+         is readable"
+    )]
     IdentityReadFailed(DiskError),
 }
-
-impl fmt::Display for JournalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JournalError::NotFormatted => f.write_str(
-                "the data directory is empty. If this member has served before, its disk is missing or not mounted. A \
-                 cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts \
-                 with --init",
-            ),
-            JournalError::IdentityMissing => f.write_str(
-                "the data directory holds a log but no identity file, so this member has lost its votes and cannot \
-                 rejoin. If the file was moved, put it back. Otherwise the other members go on without this member",
-            ),
-            JournalError::IdentityUnreadable { readable } => write!(
-                f,
-                "the identity file is damaged: {readable} of its slots are readable and no two of them agree. The \
-                 votes of this member are lost, and starting without them could lose data. Check the disk; the others \
-                 go on without this member"
-            ),
-            JournalError::IdentityOutdated => f.write_str(
-                "the identity file is older than the log, so votes of this member are lost, and starting without them \
-                 could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; the \
-                 other members go on without this member",
-            ),
-            JournalError::ForeignNode { found, wanted } => write!(
-                f,
-                "the data directory belongs to {found}, not to {wanted}. Start the member with --id {}, or give \
-                 {wanted} its own directory with --data",
-                found.0
-            ),
-            JournalError::ForeignGenesis { found, wanted } => write!(
-                f,
-                "the data directory was formatted with other members or other settings in [cluster] (hash \
-                 {found:016x}, now {wanted:016x}). Give the configuration that the directory was formatted with, or \
-                 copy the file `genesis` from another member's data directory into this directory. Remove the \
-                 directory and format it again only if this member has never been in a running cluster"
-            ),
-            JournalError::Retired => f.write_str(
-                "this data directory is an old copy: the cluster has seen a newer copy, and has refused the old copy \
-                 permanently. Start the member with the directory that it used last. If that directory is lost, the \
-                 other members go on without this member",
-            ),
-            JournalError::Sealed => f.write_str(
-                "the data directory is sealed: `ios recover seal` has promised that this member never votes again, so \
-                 that a new cluster can take the place of the old one. `ios recover build` reads its data. The member \
-                 of the new cluster needs a data directory of its own",
-            ),
-            JournalError::ForeignSegment { file } => write!(
-                f,
-                "{file} was written on another disk. Data directories cannot be mixed: put back the files that belong \
-                 here"
-            ),
-            JournalError::OtherVersion { file, version } => write!(
-                f,
-                "{file} has format {version}, and this version of Ios reads format {} only. Start the version of Ios \
-                 that wrote the file",
-                super::FORMAT_VERSION
-            ),
-            JournalError::ListFailed(error) => write!(
-                f,
-                "the data directory cannot be listed: {error}. Check that the directory exists and is readable, and \
-                 check the disk"
-            ),
-            JournalError::IdentityReadFailed(error) => write!(
-                f,
-                "the identity file cannot be read: {error}. Check the disk; the member can start again once the file \
-                 is readable"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for JournalError {}

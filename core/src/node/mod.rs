@@ -57,7 +57,6 @@ use alloc::{
     vec::Vec,
 };
 use announcements::Announcements;
-use core::fmt;
 use freshness::Freshness;
 use long_batches::LongBatches;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -70,61 +69,45 @@ pub use watches::WatchStatus;
 use watches::Watches;
 
 /// The reason why a node fails to open.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
     /// An option is out of bounds.
+    #[error("{0}")]
     Option(OptionError),
     /// The node is not among the initial members, and its disk has not joined a running cluster either.
+    #[error("{0} is not among the members of the configuration")]
     NotAMember(NodeId),
     /// The journal cannot be opened.
+    #[error("{0}")]
     Journal(JournalError),
     /// The journal holds two different committed batches at one index.
+    #[error("two different batches are recorded as committed at index {0}, which must not happen. {KEEP_ADVICE}")]
     Diverged(Index),
     /// The journal has a gap so large that no correct node could have left it.
+    #[error(
+        "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
+         too much of the log is gone. {KEEP_ADVICE}",
+        last = .0.0,
+        index = .0.1
+    )]
     LogGap(LogGap),
     /// The journal holds a promise for a view higher than any real cluster can reach.
+    #[error("a vote is recorded for the impossibly high view {0}: the file is damaged. {KEEP_ADVICE}")]
     Promise(View),
     /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
+    #[error("the stored configuration of the current epoch is invalid. {KEEP_ADVICE}")]
     Configuration,
     /// The cluster's level (the version of its log format) is higher than the node's options permit.
+    #[error(
+        "this data directory has level {0} for good, because its cluster was upgraded; run a version of \
+         Ios that supports this level, and do not use the setting `level`"
+    )]
     Level(u32),
 }
 
 /// Advice to the operator when a data directory has content that no correct node writes.
 const KEEP_ADVICE: &str =
     "Keep this data directory, and report this as a fault of Ios. The others go on without this member";
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Option(error) => error.fmt(f),
-            OpenError::NotAMember(node) => write!(f, "{node} is not among the members of the configuration"),
-            OpenError::Journal(error) => error.fmt(f),
-            OpenError::Diverged(index) => write!(
-                f,
-                "two different batches are recorded as committed at index {index}, which must not happen. {KEEP_ADVICE}"
-            ),
-            OpenError::LogGap(LogGap(last, index)) => write!(
-                f,
-                "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
-                 too much of the log is gone. {KEEP_ADVICE}"
-            ),
-            OpenError::Promise(view) => {
-                write!(f, "a vote is recorded for the impossibly high view {view}: the file is damaged. {KEEP_ADVICE}")
-            }
-            OpenError::Level(level) => write!(
-                f,
-                "this data directory has level {level} for good, because its cluster was upgraded; run a version of \
-                 Ios that supports this level, and do not use the setting `level`"
-            ),
-            OpenError::Configuration => {
-                write!(f, "the stored configuration of the current epoch is invalid. {KEEP_ADVICE}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for OpenError {}
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.

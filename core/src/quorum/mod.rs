@@ -14,7 +14,6 @@ mod spec;
 
 use crate::ids::{NodeId, NodeSet};
 use alloc::{string::String, vec::Vec};
-use core::fmt;
 use serde::Serialize;
 pub use spec::QuorumSpec;
 
@@ -44,11 +43,16 @@ enum QuorumRule {
 }
 
 /// The reason why a quorum system cannot be used.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QuorumError {
     /// The text is not the name of a known quorum system.
+    #[error(
+        "unknown quorum system \"{0}\"; the known systems are majority, non-strict-majority, all-in, \
+         one-in, fixed:K, weighted:..., grid:... and explicit:..."
+    )]
     Unknown(String),
     /// The text names a known quorum system, but its parameters cannot be parsed.
+    #[error("quorum system \"{text}\" is malformed; expected a text such as {form}")]
     Malformed {
         /// The text as given.
         text: String,
@@ -56,10 +60,16 @@ pub enum QuorumError {
         form: &'static str,
     },
     /// The cluster has no members, or more than [`MEMBERS_MAX`].
+    #[error("a cluster has 1 to {MEMBERS_MAX} members, not {0}")]
     Members(usize),
     /// The phase 2 quorum size is zero, or larger than the cluster.
+    #[error(
+        "quorum system {spec} of {members} members is {}; K must be from 1 to {members}",
+        size_problem(spec, *members)
+    )]
     Size { spec: QuorumSpec, members: usize },
     /// The weights or the grid describe a different number of members than the cluster has.
+    #[error("quorum system {spec} needs {expected} members, but there are {members}")]
     Shape {
         spec: QuorumSpec,
         /// The number of members that the specification describes.
@@ -68,6 +78,10 @@ pub enum QuorumError {
         members: usize,
     },
     /// The total weight of all members is less than a quorum needs.
+    #[error(
+        "quorum system {spec} is impossible: a quorum must weigh {threshold}, and all members together weigh \
+         {total}"
+    )]
     InsufficientWeight {
         spec: QuorumSpec,
         /// The weight that a quorum needs.
@@ -76,10 +90,16 @@ pub enum QuorumError {
         total: u32,
     },
     /// An explicit quorum contains a node that is not a member.
+    #[error("quorum system {spec} contains {node}, which is not a member")]
     NotMember { spec: QuorumSpec, node: NodeId },
     /// A phase lists no sets, or more than [`SETS_MAX`].
+    #[error("an explicit quorum system lists 1 to {SETS_MAX} sets for each phase, not {0}")]
     Sets(usize),
     /// A phase 1 quorum and a phase 2 quorum have no member in common, so a new leader could miss a committed batch.
+    #[error(
+        "quorum system {spec} is unsafe: the phase 2 quorum {phase2} and the phase 1 quorum \
+         {phase1} have no member in common, so a new leader could overlook what was chosen"
+    )]
     Disjoint {
         spec: QuorumSpec,
         /// The phase 2 quorum.
@@ -89,52 +109,14 @@ pub enum QuorumError {
     },
 }
 
-impl fmt::Display for QuorumError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            QuorumError::Unknown(text) => write!(
-                f,
-                "unknown quorum system \"{text}\"; the known systems are majority, non-strict-majority, all-in, \
-                 one-in, fixed:K, weighted:..., grid:... and explicit:..."
-            ),
-            QuorumError::Malformed { text, form } => {
-                write!(f, "quorum system \"{text}\" is malformed; expected a text such as {form}")
-            }
-            QuorumError::Members(n) => write!(f, "a cluster has 1 to {MEMBERS_MAX} members, not {n}"),
-            QuorumError::Size { spec: spec @ QuorumSpec::Fixed(k), members } if *k < 1 => write!(
-                f,
-                "quorum system {spec} of {members} members is unsafe: an empty phase 2 quorum intersects no \
-                 phase 1 quorum, not even the set of all {members} members; K must be from 1 to {members}"
-            ),
-            QuorumError::Size { spec, members } => write!(
-                f,
-                "quorum system {spec} of {members} members is impossible: no phase 2 quorum can have that many \
-                 members, so nothing could ever be chosen; K must be from 1 to {members}"
-            ),
-            QuorumError::Shape { spec, expected, members } => {
-                write!(f, "quorum system {spec} needs {expected} members, but there are {members}")
-            }
-            QuorumError::InsufficientWeight { spec, threshold, total } => write!(
-                f,
-                "quorum system {spec} is impossible: a quorum must weigh {threshold}, and all members together weigh \
-                 {total}"
-            ),
-            QuorumError::NotMember { spec, node } => {
-                write!(f, "quorum system {spec} contains {node}, which is not a member")
-            }
-            QuorumError::Sets(count) => {
-                write!(f, "an explicit quorum system lists 1 to {SETS_MAX} sets for each phase, not {count}")
-            }
-            QuorumError::Disjoint { spec, phase2, phase1 } => write!(
-                f,
-                "quorum system {spec} is unsafe: the phase 2 quorum {phase2} and the phase 1 quorum \
-                 {phase1} have no member in common, so a new leader could overlook what was chosen"
-            ),
-        }
+fn size_problem(spec: &QuorumSpec, members: usize) -> String {
+    match spec {
+        QuorumSpec::Fixed(..1) => alloc::format!(
+            "unsafe: an empty phase 2 quorum intersects no phase 1 quorum, not even the set of all {members} members"
+        ),
+        _ => "impossible: no phase 2 quorum can have that many members, so nothing could ever be chosen".into(),
     }
 }
-
-impl core::error::Error for QuorumError {}
 
 impl QuorumSystem {
     /// Builds the quorum system `spec` for `members`. Fails unless every Q1 intersects every Q2.

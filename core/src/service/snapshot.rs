@@ -102,7 +102,8 @@ pub struct Snapshotter {
 }
 
 /// The error for an invalid snapshot: it is malformed or incomplete, or its index or hash is not the expected one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the snapshot is invalid")]
 pub struct SnapshotError;
 
 impl Snapshotter {

@@ -34,19 +34,26 @@ impl fmt::Display for Kind {
 }
 
 /// The reason why received bytes are not a valid frame. The link must be closed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     /// The first byte is not [`MAGIC`].
+    #[error("the first byte is {0:02x}, but a frame begins with {MAGIC:02x}")]
     Magic(u8),
     /// The frame has an unsupported format version.
+    #[error("unsupported frame version {0}; expected {VERSION}")]
     Version(u8),
     /// The checksum of the head does not match.
+    #[error("the head of a frame is damaged: its checksum does not match")]
     HeadChecksum,
-    /// The kind byte is unknown, or the reserved byte after it is not zero.
-    UnknownKind(u8, u8),
+    #[error("unknown frame kind {0}")]
+    UnknownKind(u8),
+    #[error("the reserved byte of a frame is {0:02x}, not zero")]
+    Reserved(u8),
     /// The frame carries a different kind of message than this port expects.
+    #[error("expected a {expected}, found a {actual}: is this the right port?")]
     WrongKind { expected: Kind, actual: Kind },
     /// The frame is over the size limit.
+    #[error("a frame of {actual} bytes is over the limit of {limit}")]
     TooLarge {
         /// The largest permitted size in bytes.
         limit: u64,
@@ -55,6 +62,7 @@ pub enum FrameError {
     },
     /// The header is over its size limit. That limit is lower than the frame's, because a decoded header may take many
     /// times its encoded size in memory.
+    #[error("a frame's header of {actual} bytes is over the limit of {limit}")]
     HeaderTooLarge {
         /// The largest permitted size in bytes.
         limit: u64,
@@ -62,60 +70,37 @@ pub enum FrameError {
         actual: u64,
     },
     /// The checksum of header and payload area does not match.
+    #[error("the body of a frame is damaged: its checksum does not match")]
     BodyChecksum,
     /// The header does not decode as a message of this kind.
+    #[error("a frame's header is not a {0}")]
     Header(Kind),
     /// The header has bytes left after the message.
+    #[error("{bytes} trailing bytes in a frame's header")]
     HeaderTrailing { bytes: usize },
     /// The payload area is shorter than the payloads that the header announces.
+    #[error("{bytes} bytes are missing in a frame's payload area")]
     PayloadShort {
         /// Number of missing bytes.
         bytes: usize,
     },
     /// The payload area has bytes left after the last payload.
+    #[error("{bytes} trailing bytes in a frame's payload area")]
     PayloadTrailing { bytes: usize },
     /// A payload that must be a batch does not decode as one.
+    #[error("a payload is not a batch")]
     Batch,
     /// A [piece](super::Piece) of a frame with bulk data comes before `Hello`, or the piece's head has an unknown flag
     /// or a length over the limit.
+    #[error("a piece of bulk data is damaged, or comes before the Hello")]
     Piece,
     /// The input ends within the frame.
+    #[error("the frame is truncated")]
     Truncated,
     /// The input has bytes left after the frame.
+    #[error("{bytes} trailing bytes after a frame")]
     Trailing { bytes: usize },
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::Magic(byte) => write!(f, "the first byte is {byte:02x}, but a frame begins with {MAGIC:02x}"),
-            FrameError::Version(version) => write!(f, "unsupported frame version {version}; expected {VERSION}"),
-            FrameError::HeadChecksum => f.write_str("the head of a frame is damaged: its checksum does not match"),
-            FrameError::UnknownKind(kind, 0) => write!(f, "unknown frame kind {kind}"),
-            FrameError::UnknownKind(_, flags) => write!(f, "the reserved byte of a frame is {flags:02x}, not zero"),
-            FrameError::WrongKind { expected, actual } => {
-                write!(f, "expected a {expected}, found a {actual}: is this the right port?")
-            }
-            FrameError::TooLarge { limit, actual } => {
-                write!(f, "a frame of {actual} bytes is over the limit of {limit}")
-            }
-            FrameError::HeaderTooLarge { limit, actual } => {
-                write!(f, "a frame's header of {actual} bytes is over the limit of {limit}")
-            }
-            FrameError::BodyChecksum => f.write_str("the body of a frame is damaged: its checksum does not match"),
-            FrameError::Header(kind) => write!(f, "a frame's header is not a {kind}"),
-            FrameError::HeaderTrailing { bytes } => write!(f, "{bytes} trailing bytes in a frame's header"),
-            FrameError::PayloadShort { bytes } => write!(f, "{bytes} bytes are missing in a frame's payload area"),
-            FrameError::PayloadTrailing { bytes } => write!(f, "{bytes} trailing bytes in a frame's payload area"),
-            FrameError::Batch => f.write_str("a payload is not a batch"),
-            FrameError::Piece => f.write_str("a piece of bulk data is damaged, or comes before the Hello"),
-            FrameError::Truncated => f.write_str("the frame is truncated"),
-            FrameError::Trailing { bytes } => write!(f, "{bytes} trailing bytes after a frame"),
-        }
-    }
-}
-
-impl core::error::Error for FrameError {}
 
 /// The frame checksum of the concatenated `pieces`: the low half of the 64-bit XXH3.
 pub fn checksum(pieces: &[&[u8]]) -> u32 {
@@ -170,8 +155,10 @@ impl Head {
         if checksum(&[&bytes[..16]]) != word(16) {
             return Err(FrameError::HeadChecksum);
         }
-        let kind = Kind::from_byte(bytes[2]).filter(|_| bytes[3] == 0);
-        let kind = kind.ok_or(FrameError::UnknownKind(bytes[2], bytes[3]))?;
+        if bytes[3] != 0 {
+            return Err(FrameError::Reserved(bytes[3]));
+        }
+        let kind = Kind::from_byte(bytes[2]).ok_or(FrameError::UnknownKind(bytes[2]))?;
         if kind != M::KIND {
             return Err(FrameError::WrongKind { expected: M::KIND, actual: kind });
         }

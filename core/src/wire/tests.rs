@@ -215,12 +215,12 @@ fn each_invalid_head_has_its_own_error() {
     let mut damaged = encode_head(1, 0, 0);
     damaged[9] ^= 1;
     check(&damaged, FrameError::HeadChecksum);
-    check(&encode_head(0, 0, 0), FrameError::UnknownKind(0, 0));
+    check(&encode_head(0, 0, 0), FrameError::UnknownKind(0));
     let mut reserved = encode_head(1, 0, 0);
     reserved[3] = 1;
     let head_checksum = checksum(&[&reserved[..16]]).to_le_bytes();
     reserved[16..].copy_from_slice(&head_checksum);
-    check(&reserved, FrameError::UnknownKind(1, 1));
+    check(&reserved, FrameError::Reserved(1));
     check(&encode_head(2, 0, 0), FrameError::WrongKind { expected: Kind::Peer, actual: Kind::Request });
     check(&encode_head(1, 1, 100 << 20), FrameError::TooLarge { limit, actual: (100 << 20) + 21 });
     check(&encode_head(1, 1, u32::MAX), FrameError::TooLarge { limit, actual: u64::from(u32::MAX) + 21 });

@@ -5,7 +5,7 @@
 
 use crate::codec::{Codec, Cursor, push_bytes};
 use alloc::{string::String, vec::Vec};
-use core::{fmt, ops::RangeInclusive};
+use core::ops::RangeInclusive;
 use iosdb_core::{
     Caller, Index, Span, Time,
     rights::{AuthStatus, Right, UserLimits},
@@ -218,69 +218,57 @@ pub enum AuthReply {
 }
 
 /// Why an [`AuthRequest`] failed. A failed request changes nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum AuthError {
+    #[error("authentication is off; `ios auth enable` turns it on")]
     NotEnabled,
+    #[error("there is no user root; `ios user add root` adds it")]
     NoRootUser,
     /// The user `root` lacks the role `root`.
+    #[error("the user root lacks the role root; `ios user grant root root` grants it")]
     NoRootRole,
     /// The user `root` cannot be deleted or lose the role `root` while authentication is enabled.
+    #[error("while authentication is on, the user root must exist and have the role root")]
     RootIsNeeded,
+    #[error("the user exists already")]
     UserExists,
+    #[error("there is no such user; see `ios user list`")]
     UserNotFound,
+    #[error("the role exists already")]
     RoleExists,
+    #[error("there is no such role; see `ios role list`")]
     RoleNotFound,
+    #[error("the user does not have this role")]
     RoleNotGranted,
+    #[error("the role has no permission with exactly these keys")]
     PermissionNotGranted,
+    #[error("roles whose names begin with `ios:` are built in, and cannot be changed")]
     BuiltInRole,
+    #[error("a name has 1 to {} bytes, and no control characters", Caller::USER_MAX)]
     InvalidName,
+    #[error("the key of a permission must not be empty, and must be below its end")]
     InvalidRange,
     /// The token does not exist, or the password has changed.
+    #[error("the token or password is no longer valid")]
     InvalidToken,
     /// The request would exceed a limit on a number or a size, such as the number of users.
+    #[error(
+        "a limit is reached: {NAMES_MAX} users, {NAMES_MAX} quotas, {NAMES_MAX} roles of {} MiB together, \
+         {ROLES_OF_USER_MAX} roles of a user, {PERMISSIONS_OF_ROLE_MAX} permissions of a role, \
+         {FIELD_BYTES_MAX} bytes of a key",
+        ROLE_BYTES_MAX >> 20
+    )]
     TooLarge,
+    #[error("this prefix has no quota; see `ios quota list`")]
     QuotaNotFound,
     /// The prefix of a new quota begins with the prefix of an existing quota, or the other way round.
+    #[error("one prefix with a quota must not begin with another; see `ios quota list`")]
     NestedQuota,
     /// Limits cannot be set for `root`, because `root` must always be able to lift the limits of others.
+    #[error("root can have no limits, because it may have to lift those of others")]
     RootHasNoLimits,
+    #[error("the lifetime of tokens must be within 2s to 24h")]
     InvalidTokenTtl,
-}
-
-impl fmt::Display for AuthError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotEnabled => "authentication is off; `ios auth enable` turns it on",
-            Self::NoRootUser => "there is no user root; `ios user add root` adds it",
-            Self::NoRootRole => "the user root lacks the role root; `ios user grant root root` grants it",
-            Self::RootIsNeeded => "while authentication is on, the user root must exist and have the role root",
-            Self::UserExists => "the user exists already",
-            Self::UserNotFound => "there is no such user; see `ios user list`",
-            Self::RoleExists => "the role exists already",
-            Self::RoleNotFound => "there is no such role; see `ios role list`",
-            Self::RoleNotGranted => "the user does not have this role",
-            Self::PermissionNotGranted => "the role has no permission with exactly these keys",
-            Self::BuiltInRole => "roles whose names begin with `ios:` are built in, and cannot be changed",
-            Self::InvalidName => {
-                return write!(f, "a name has 1 to {} bytes, and no control characters", Caller::USER_MAX);
-            }
-            Self::InvalidRange => "the key of a permission must not be empty, and must be below its end",
-            Self::InvalidToken => "the token or password is no longer valid",
-            Self::QuotaNotFound => "this prefix has no quota; see `ios quota list`",
-            Self::NestedQuota => "one prefix with a quota must not begin with another; see `ios quota list`",
-            Self::RootHasNoLimits => "root can have no limits, because it may have to lift those of others",
-            Self::InvalidTokenTtl => "the lifetime of tokens must be within 2s to 24h",
-            Self::TooLarge => {
-                return write!(
-                    f,
-                    "a limit is reached: {NAMES_MAX} users, {NAMES_MAX} quotas, {NAMES_MAX} roles of {} MiB together, \
-                     {ROLES_OF_USER_MAX} roles of a user, {PERMISSIONS_OF_ROLE_MAX} permissions of a role, \
-                     {FIELD_BYTES_MAX} bytes of a key",
-                    ROLE_BYTES_MAX >> 20
-                );
-            }
-        })
-    }
 }
 
 pub(crate) fn to_bytes(value: &impl Serialize) -> Vec<u8> {

@@ -193,74 +193,58 @@ pub enum BriefReply {
 }
 
 /// The reason why a request was refused when it was executed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExecutionError {
     /// The bytes are not a valid request, although the proposing node accepted them.
+    #[error("the bytes are not a request of the store")]
     Malformed,
     /// The request writes this key twice.
+    #[error("the request writes \"{}\" twice", .0.escape_ascii())]
     DuplicateKey(Box<[u8]>),
     /// The put asks to keep the value or lease of a key that does not exist.
+    #[error("\"{}\" does not exist", .0.escape_ascii())]
     KeyNotFound(Box<[u8]>),
     /// The value of this key is not a 64-bit decimal integer.
+    #[error("the value of \"{}\" is not a 64-bit integer", .0.escape_ascii())]
     NotANumber(Box<[u8]>),
     /// The result of the increment overflows 64 bits.
+    #[error("the sum for \"{}\" overflows 64 bits", .0.escape_ascii())]
     Overflow(Box<[u8]>),
     /// The lease does not exist, or has expired.
+    #[error("lease {0} has ended or never existed")]
     LeaseNotFound(LeaseId),
     /// A lease with this id already exists.
+    #[error("lease {0} already exists")]
     LeaseExists(LeaseId),
     /// The requested revision is compacted. Contains the oldest available revision.
+    #[error("that revision is compacted; the oldest one that can be read is {0}")]
     Compacted(Revision),
     /// The requested revision is in the future. Contains the current revision.
+    #[error("that revision is in the future; the current one is {0}")]
     FutureRevision(Revision),
     /// The request visits or deletes too many keys, or its result does not fit into a reply.
+    #[error(
+        "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
+         sorted by key"
+    )]
     TooLarge,
     /// The request would exceed the quota of this prefix. The number is the quota in bytes.
+    #[error("the keys below \"{prefix}\" would exceed their quota of {1} bytes; see `ios quota --help`", prefix = .0.escape_ascii())]
     OverQuota(Box<[u8]>, u64),
     /// The user already has the maximum number of leases. Contains that maximum.
+    #[error("the user's limit of {0} leases is reached; see `ios user limit --help`")]
     TooManyLeases(u64),
     /// The history does not reach back to the requested time. Contains the oldest time that can be read, or
     /// [`UnixTime::UNKNOWN`].
+    #[error(fmt = time_too_old)]
     TimeTooOld(UnixTime),
 }
 
-impl fmt::Display for ExecutionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ExecutionError::Malformed => f.write_str("the bytes are not a request of the store"),
-            ExecutionError::DuplicateKey(key) => write!(f, "the request writes \"{}\" twice", key.escape_ascii()),
-            ExecutionError::KeyNotFound(key) => write!(f, "\"{}\" does not exist", key.escape_ascii()),
-            ExecutionError::NotANumber(key) => {
-                write!(f, "the value of \"{}\" is not a 64-bit integer", key.escape_ascii())
-            }
-            ExecutionError::Overflow(key) => write!(f, "the sum for \"{}\" overflows 64 bits", key.escape_ascii()),
-            ExecutionError::LeaseNotFound(lease) => write!(f, "lease {lease} has ended or never existed"),
-            ExecutionError::LeaseExists(lease) => write!(f, "lease {lease} already exists"),
-            ExecutionError::Compacted(oldest) => {
-                write!(f, "that revision is compacted; the oldest one that can be read is {oldest}")
-            }
-            ExecutionError::FutureRevision(current) => {
-                write!(f, "that revision is in the future; the current one is {current}")
-            }
-            ExecutionError::OverQuota(prefix, limit) => write!(
-                f,
-                "the keys below \"{}\" would exceed their quota of {limit} bytes; see `ios quota --help`",
-                prefix.escape_ascii()
-            ),
-            ExecutionError::TooManyLeases(limit) => {
-                write!(f, "the user's limit of {limit} leases is reached; see `ios user limit --help`")
-            }
-            ExecutionError::TimeTooOld(UnixTime::UNKNOWN) => f.write_str(
-                "the cluster has recorded no time yet; give a revision, and see `ios cluster upgrade --help`",
-            ),
-            ExecutionError::TimeTooOld(oldest) => {
-                write!(f, "the history does not reach back to that time; the oldest time that can be read is {oldest}")
-            }
-            ExecutionError::TooLarge => f.write_str(
-                "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
-                 sorted by key",
-            ),
-        }
+fn time_too_old(oldest: &UnixTime, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    if oldest.is_known() {
+        write!(f, "the history does not reach back to that time; the oldest time that can be read is {oldest}")
+    } else {
+        f.write_str("the cluster has recorded no time yet; give a revision, and see `ios cluster upgrade --help`")
     }
 }
 
@@ -320,22 +304,17 @@ impl Codec<'_> for ExecutionError {
 }
 
 /// The error for bytes that are not a valid reply.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the bytes are not a reply of the key-value store")]
 pub struct DecodeReplyError;
 
-impl fmt::Display for DecodeReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the bytes are not a reply of the key-value store")
-    }
-}
-
-impl core::error::Error for DecodeReplyError {}
-
 /// The reason why a client-side task that sends a series of requests, such as an undo, cannot use a reply.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplyError {
+    #[error(transparent)]
     Refused(ExecutionError),
     /// The reply does not match its request.
+    #[error("the reply does not match the request")]
     Unexpected,
 }
 

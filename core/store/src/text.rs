@@ -53,20 +53,12 @@ use alloc::{
 use bytes::Bytes;
 pub use commands::{VERBS, Verb, is_option};
 use commands::{Word, format_outcomes, format_pairs};
-use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
 /// The error for an invalid line, with a hint on how to fix it. Nothing in the line is executed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("Invalid command: {0}")]
 pub struct InvalidCommand(pub String);
-
-impl fmt::Display for InvalidCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Invalid command: {}", self.0)
-    }
-}
-
-impl core::error::Error for InvalidCommand {}
 
 /// The first part of a result that is longer than one reply.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,34 +2,45 @@
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_store::{BriefReply, ExecutionError};
-use std::{fmt, io};
+use std::io;
 
 /// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// No member accepted the request, for example because of a timeout, overload or a size limit.
+    #[error("not done: {0}")]
     NotDone(WhyNotDone),
     /// No member answered in time. The text lists the connection errors by address.
+    #[error("not done: no member answered in time; {0}")]
     Unreachable(String),
     /// The store refused the request, for example because its lease has expired.
+    #[error("not done: {0}")]
     Refused(ExecutionError),
     /// An argument is invalid, so nothing was sent.
+    #[error("not done: {0}")]
     Invalid(String),
     /// A lock, a semaphore's permit, an election's leadership or a lease was not obtained. The text gives the reason.
+    #[error("not obtained: {0}")]
     NotObtained(String),
     /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
+    #[error("the lock or the leadership is lost, and another client may have it")]
     LeadershipLost,
     /// The operating system denied the client a resource, such as a thread.
+    #[error("not done: {0}")]
     Io(io::Error),
     /// The request was sent, but its answer did not arrive.
+    #[error("outcome unknown: {0}")]
     Unknown(WhyUnknown),
     /// The client's background thread has failed while the request was in progress.
+    #[error("outcome unknown: the client's background thread has failed")]
     Stopped,
     /// The answer does not match the request: the cluster replicates a service other than the store.
+    #[error("unexpected answer: is this a cluster with a key-value store?")]
     UnexpectedReply,
     /// The original reply did not arrive, and it was too long for the cluster to cache. So when the client sent the
     /// request again, it got only this summary.
+    #[error("{0}")]
     ReplyLost(BriefReply),
 }
 
@@ -63,23 +74,3 @@ impl StoreError {
 
     pub(crate) const CLOSED: Self = Self::NotDone(WhyNotDone::Closed);
 }
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotDone(why) => write!(f, "not done: {why}"),
-            Self::Unreachable(errors) => write!(f, "not done: no member answered in time; {errors}"),
-            Self::Refused(why) => write!(f, "not done: {why}"),
-            Self::Invalid(why) => write!(f, "not done: {why}"),
-            Self::NotObtained(why) => write!(f, "not obtained: {why}"),
-            Self::LeadershipLost => f.write_str("the lock or the leadership is lost, and another client may have it"),
-            Self::Io(error) => write!(f, "not done: {error}"),
-            Self::Unknown(why) => write!(f, "outcome unknown: {why}"),
-            Self::Stopped => f.write_str("outcome unknown: the client's background thread has failed"),
-            Self::UnexpectedReply => f.write_str("unexpected answer: is this a cluster with a key-value store?"),
-            Self::ReplyLost(summary) => summary.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for StoreError {}

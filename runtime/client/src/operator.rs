@@ -12,7 +12,7 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_net::clock::Clock;
-use std::{collections::VecDeque, fmt, io, time::Duration};
+use std::{collections::VecDeque, io, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,30 +22,21 @@ const ROSTER_TIMEOUT: Span = Span::secs(1);
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
 
 /// The reason why a configuration change has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// No leader was found. Nothing was changed.
+    #[error("no leader was found; {0}")]
     Unreachable(String),
     /// The edit is not valid for the current configuration. Nothing was changed.
+    #[error("not done: {0}")]
     Edit(EditError),
     /// The leader or the `check` of [`Operator::change_if`] has refused the change, or another change came first.
+    #[error("not done: {0}")]
     NotDone(String),
     /// The outcome is unknown: the change might still take effect.
+    #[error("outcome unknown: {0}; repeat the command to find out")]
     Unknown(String),
 }
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(why) => write!(f, "no leader was found; {why}"),
-            Self::Edit(error) => write!(f, "not done: {error}"),
-            Self::NotDone(why) => write!(f, "not done: {why}"),
-            Self::Unknown(why) => write!(f, "outcome unknown: {why}; repeat the command to find out"),
-        }
-    }
-}
-
-impl std::error::Error for ChangeError {}
 
 /// The cluster before and after an edit. The two rosters are equal if there was nothing to do.
 #[derive(Clone, Debug)]

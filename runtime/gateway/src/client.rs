@@ -40,7 +40,8 @@ pub struct Client {
 }
 
 /// The error of a failed call.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct CallError {
     pub code: Code,
     pub text: String,
@@ -74,12 +75,6 @@ impl CallError {
     /// Whether the requested revision is compacted.
     pub fn is_compacted(&self) -> bool {
         self.code == Code::OutOfRange
-    }
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

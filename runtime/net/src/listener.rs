@@ -12,7 +12,7 @@ use mio::{
 };
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use std::{
-    fmt, io,
+    io,
     net::SocketAddr,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     thread,
@@ -30,37 +30,26 @@ const ACCEPT_BACKOFF: Span = Span::millis(100);
 const ACCEPTS_PER_ITERATION: usize = 16;
 
 /// Why a socket cannot listen.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// A system call has failed. `kind` says who the socket is for, such as "peers".
+    #[error("cannot listen for {kind} on {address}: {}", explain(error, address.port()))]
     Socket { address: SocketAddr, kind: &'static str, error: io::Error },
     /// The name to bind to is not of the form `host:port`.
+    #[error("cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")]
     Name { name: String, error: io::Error },
 }
 
-impl fmt::Display for ListenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            // `ios serve` completes the last sentence with a shell command that finds the process.
-            Self::Socket { address, kind, error } if error.kind() == io::ErrorKind::AddrInUse => write!(
-                f,
-                "cannot listen for {kind} on {address}: the address is in use. Give this member another address in the \
-                 configurations of all members, or stop the process that uses it; to see which one it is"
-            ),
-            Self::Socket { address, kind, error }
-                if error.kind() == io::ErrorKind::PermissionDenied && address.port() < 1024 =>
-            {
-                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port of 1024 or higher")
-            }
-            Self::Socket { address, kind, error } => write!(f, "cannot listen for {kind} on {address}: {error}"),
-            Self::Name { name, error } => {
-                write!(f, "cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")
-            }
-        }
+fn explain(error: &io::Error, port: u16) -> String {
+    match error.kind() {
+        // `ios serve` completes the last sentence with a shell command that finds the process.
+        io::ErrorKind::AddrInUse => "the address is in use. Give this member another address in the configurations of \
+                                     all members, or stop the process that uses it; to see which one it is"
+            .to_owned(),
+        io::ErrorKind::PermissionDenied if port < 1024 => format!("{error}. Choose a port of 1024 or higher"),
+        _ => error.to_string(),
     }
 }
-
-impl std::error::Error for ListenError {}
 
 /// A bound socket. It refuses connections until [`BoundSocket::listen`].
 #[derive(Debug)]

@@ -11,7 +11,6 @@ use mio::{Interest, Registry, Token, net::TcpStream};
 use rustix::net::sockopt;
 use std::{
     collections::VecDeque,
-    fmt,
     io::{self, IoSlice, Read, Write},
     mem,
     net::Shutdown,
@@ -50,27 +49,18 @@ pub struct Pipe {
 }
 
 /// Why a connection can no longer be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum PipeError {
     /// The other end closed it.
+    #[error("closed by the other end")]
     Closed,
     /// A system call failed.
+    #[error("{0}")]
     Io(io::Error),
     /// The other end has violated the TLS protocol. The send queue holds a TLS alert to tell it so.
+    #[error("{0}")]
     Tls(String),
 }
-
-impl fmt::Display for PipeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PipeError::Closed => f.write_str("closed by the other end"),
-            PipeError::Io(error) => error.fmt(f),
-            PipeError::Tls(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for PipeError {}
 
 impl Pipe {
     /// Wraps a connection that is established, or being established.

@@ -10,7 +10,7 @@ use iosdb_core::{
     wire::{Encoded, FrameError, FrameReader, Framed},
 };
 use mio::net::TcpStream;
-use std::{fmt, io};
+use std::io;
 
 /// The interval at which a client is told that a slow request or response is still being transferred, so that the
 /// client does not time out.
@@ -24,33 +24,14 @@ pub struct Stream<M> {
 }
 
 /// Why a connection can no longer be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     /// The TCP connection has ended or failed.
-    Pipe(PipeError),
+    #[error(transparent)]
+    Pipe(#[from] PipeError),
     /// The other end sent an invalid frame.
-    Frame(FrameError),
-}
-
-impl fmt::Display for StreamError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StreamError::Pipe(error) => error.fmt(f),
-            StreamError::Frame(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<PipeError> for StreamError {
-    fn from(error: PipeError) -> Self {
-        StreamError::Pipe(error)
-    }
-}
-
-impl From<FrameError> for StreamError {
-    fn from(error: FrameError) -> Self {
-        StreamError::Frame(error)
-    }
+    #[error(transparent)]
+    Frame(#[from] FrameError),
 }
 
 impl<M: Framed> Stream<M> {

@@ -163,20 +163,12 @@ impl fmt::Display for Oracle {
 }
 
 /// The error for a text that is not the name of an oracle.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "unknown oracle \"{0}\"; there are {all}",
+    all = Oracle::ALL.iter().map(Oracle::to_string).collect::<Vec<_>>().join(", ")
+)]
 pub struct UnknownOracle(pub String);
-
-impl fmt::Display for UnknownOracle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "unknown oracle \"{}\"; there are", self.0)?;
-        for (position, oracle) in Oracle::ALL.iter().enumerate() {
-            write!(f, "{} {oracle}", if position == 0 { "" } else { "," })?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for UnknownOracle {}
 
 impl FromStr for Oracle {
     type Err = UnknownOracle;

@@ -11,7 +11,7 @@ use super::{BackupRequest, Catalog, Object, Page, Period, Point};
 use crate::{Codec, ExecutionError, OperationReply, Reply};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
-use core::{fmt, mem};
+use core::mem;
 use iosdb_core::{Span, Time, UnixTime};
 
 #[derive(Clone, Copy, Debug)]
@@ -76,35 +76,30 @@ pub struct Done {
 }
 
 /// Something to tell the operator. The follower goes on, except after [`FollowError::Diverged`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FollowError {
     /// The cluster no longer has the changes after this point.
+    #[error(
+        "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
+         base",
+        time = .0.time,
+        revision = .0.revision
+    )]
     Outrun(Point),
     /// The archive has changes up to this point, but the cluster has lost some of them. The cluster reuses their
     /// positions for new changes.
+    #[error(
+        "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
+         because it was started from an old copy of its data. Keep this archive, and start a new one at \
+         another path",
+        time = .0.time,
+        revision = .0.revision
+    )]
     Diverged(Point),
+    #[error("the cluster refuses to be followed: {0}")]
     Refused(ExecutionError),
+    #[error("the reply of the cluster does not continue the archive")]
     InvalidReply,
-}
-
-impl fmt::Display for FollowError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Outrun(Point { time, revision, .. }) => write!(
-                f,
-                "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
-                 base"
-            ),
-            Self::Diverged(Point { time, revision, .. }) => write!(
-                f,
-                "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
-                 because it was started from an old copy of its data. Keep this archive, and start a new one at \
-                 another path"
-            ),
-            Self::Refused(error) => write!(f, "the cluster refuses to be followed: {error}"),
-            Self::InvalidReply => f.write_str("the reply of the cluster does not continue the archive"),
-        }
-    }
 }
 
 /// When each kind of task may begin; [`Time::NEVER`] while a task of that kind runs.

@@ -18,7 +18,6 @@ pub use transaction::{Compare, Relation, Target, Transaction};
 use crate::codec::{Codec, List};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
-use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. For etcd clients, a
@@ -31,36 +30,27 @@ pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);
 pub const DEPTH_MAX: usize = 16;
 
 /// The error for bytes that are not a valid request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadRequest {
     /// The bytes are not the encoding of any request.
+    #[error("the bytes are not a request of the store")]
     Malformed,
     /// The request has no operation.
+    #[error("the request has no operation")]
     Empty,
     /// The request has more than [`OPERATIONS_MAX`] operations.
+    #[error("the request has more than {OPERATIONS_MAX} operations")]
     TooManyOperations,
     /// Transactions are nested deeper than [`DEPTH_MAX`].
+    #[error("transactions are nested deeper than {DEPTH_MAX}")]
     TooDeep,
     /// The request has several operations, but the named operation must be the only one in its request.
+    #[error("a {0} must be the only operation of its request")]
     NotAlone(&'static str),
     /// The request would raise the revision above [`RAISED_REVISION_MAX`].
+    #[error("a revision can be raised to {RAISED_REVISION_MAX} at most")]
     RevisionTooHigh,
 }
-
-impl fmt::Display for BadRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BadRequest::Malformed => f.write_str("the bytes are not a request of the store"),
-            BadRequest::Empty => f.write_str("the request has no operation"),
-            BadRequest::TooManyOperations => write!(f, "the request has more than {OPERATIONS_MAX} operations"),
-            BadRequest::TooDeep => write!(f, "transactions are nested deeper than {DEPTH_MAX}"),
-            BadRequest::NotAlone(name) => write!(f, "a {name} must be the only operation of its request"),
-            BadRequest::RevisionTooHigh => write!(f, "a revision can be raised to {RAISED_REVISION_MAX} at most"),
-        }
-    }
-}
-
-impl core::error::Error for BadRequest {}
 
 /// Encodes a request.
 pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {

@@ -31,7 +31,6 @@ use rustls::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     fs::File,
     io::Read,
     path::{Path, PathBuf},
@@ -84,19 +83,12 @@ pub struct TlsSettings {
 }
 
 /// A file that cannot be used.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{path}: {why}")]
 pub struct TlsFileError {
     pub path: PathBuf,
     pub why: String,
 }
-
-impl fmt::Display for TlsFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for TlsFileError {}
 
 /// The contents of the files, by path.
 type Contents = BTreeMap<PathBuf, Vec<u8>>;

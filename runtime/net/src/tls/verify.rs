@@ -45,6 +45,8 @@ pub(super) struct ServerVerifier {
 }
 
 /// Why a certificate is refused, in words. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
+#[derive(thiserror::Error)]
+#[error("{0}")]
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {
@@ -52,14 +54,6 @@ impl fmt::Debug for CertificateRefusal {
         f.write_str(&self.0)
     }
 }
-
-impl fmt::Display for CertificateRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for CertificateRefusal {}
 
 /// Refuses a certificate. `why` completes a sentence that begins with "the certificate".
 fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {

@@ -75,20 +75,13 @@ impl fmt::Display for History {
 }
 
 /// The reason why a text is not a valid history.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("line {line}: {why}")]
 pub struct HistoryError {
     /// The line number, from 1.
     pub line: usize,
     pub why: String,
 }
-
-impl fmt::Display for HistoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.why)
-    }
-}
-
-impl std::error::Error for HistoryError {}
 
 impl std::str::FromStr for History {
     type Err = HistoryError;

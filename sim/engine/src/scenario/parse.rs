@@ -11,23 +11,16 @@ use super::{
 };
 use crate::{oracle::Oracle, scenario::Action};
 use iosdb_core::{Epoch, NodeId, Span, Time, View, closest_name};
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// The reason why a text is not a valid scenario.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("line {line}: {message}")]
 pub struct ParseError {
     /// The line number, from 1.
     pub line: usize,
     pub message: String,
 }
-
-impl fmt::Display for ParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.message)
-    }
-}
-
-impl std::error::Error for ParseError {}
 
 /// All directives. A directive is the first word of a line.
 const DIRECTIVES: [&str; 20] = [
