@@ -1,7 +1,10 @@
 //! Validates member addresses before a command accepts them.
 
 use crate::{client_tls::at, config::ClusterFile, output::notice};
-use iosdb_client::driver::{AskError, TLS_FAILED, WRONG_PORT, ask};
+use iosdb_client::{
+    MemberError, WrongPort,
+    driver::{AskError, ask},
+};
 use iosdb_core::{
     Addresses, Change, NodeId, Roster, Span,
     message::{Body, ClientRequest, ClientResponse},
@@ -129,21 +132,23 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
             Err(format!("{node} serves clients there"))
         }
         Ok(_) => Ok(()),
-        Err(AskError::NotDelivered(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
+        Err(AskError::NotDelivered(error)) if !is_closed_port(&error) => {
             Err(format!("the host cannot be reached from here ({error})"))
         }
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
-        Err(AskError::NoAnswer(error)) => {
-            // An error that begins with `WRONG_PORT` says which kind of port answered. The error names that kind as
-            // `ios.toml` does, for example `peer`.
-            let error = error.to_string();
-            match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
-                Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),
-                // A TLS failure is expected at a peer port, which accepts no clients.
-                None if error.starts_with(TLS_FAILED) && port != Port::Peer => Err(error),
-                _ => Ok(()),
-            }
+        Err(AskError::NoAnswer(MemberError::WrongPort(found))) => match (found, port) {
+            (WrongPort::Peer, Port::Peer) | (WrongPort::Http, Port::Etcd) => Ok(()),
+            _ => Err(found.to_string()),
+        },
+        // A TLS failure is expected at a peer port, which accepts no clients.
+        Err(AskError::NoAnswer(error @ (MemberError::Tls(_) | MemberError::TlsRequired))) if port != Port::Peer => {
+            Err(error.to_string())
         }
+        Err(AskError::NoAnswer(_)) => Ok(()),
     }
+}
+
+fn is_closed_port(error: &MemberError) -> bool {
+    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
 }

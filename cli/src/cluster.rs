@@ -9,7 +9,7 @@ use crate::{
     output::line,
 };
 use clap::Subcommand;
-use iosdb_client::{ChangeError, EditOutcome, Operator, driver::ask};
+use iosdb_client::{ChangeError, EditOutcome, MemberError, MemberErrors, Operator, driver::ask};
 use iosdb_core::{
     Edit, EditError, Setting,
     message::{Admin, ClientRequest, ClientResponse, InForce},
@@ -48,19 +48,18 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
 
 /// Asks each member which configuration is in force, and returns the newest one.
 pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
-    let mut errors = Vec::new();
+    let mut errors = MemberErrors::default();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
         let error = match ask(at(endpoint.as_str()), &ClientRequest::new(0, Admin::Roster), global.timeout) {
             Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
-            Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
-            Ok(_) => "it gave an unexpected answer".to_owned(),
-            Err(error) => std::io::Error::from(error).to_string(),
+            Ok(other) => MemberError::from_response(other),
+            Err(error) => error.into(),
         };
-        errors.push(format!("{endpoint}: {error}"));
+        errors.push(&endpoint, error);
         None
     });
     let newest = answers.max_by_key(|answer| answer.epoch);
-    newest.ok_or_else(|| CommandError::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
+    newest.ok_or_else(|| CommandError::unreachable("no member answers; ", errors))
 }
 
 /// A client for configuration changes, connected to the cluster that the command line specifies.
@@ -75,9 +74,11 @@ pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, Co
 
 impl From<ChangeError> for CommandError {
     fn from(error: ChangeError) -> Self {
-        let exit = match error {
-            ChangeError::Unreachable(_) => Exit::Unreachable,
-            ChangeError::Edit(EditError::NotAMember(_)) => Exit::Usage,
+        let exit = match &error {
+            ChangeError::Unreachable(why) => {
+                return Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors());
+            }
+            ChangeError::Edit(EditError::NotAMember(_)) | ChangeError::Invalid(_) => Exit::Usage,
             ChangeError::Edit(_) | ChangeError::NotDone(_) => Exit::NotDone,
             ChangeError::Unknown(_) => Exit::Unknown,
         };

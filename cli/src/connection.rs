@@ -3,15 +3,18 @@
 use crate::{
     client_tls::{self, at, tls},
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
-    exit::{CommandError, Exit},
+    exit::{Cause, CommandError, Exit},
     login,
     options::Global,
 };
 use bytes::Bytes;
-use iosdb_client::driver::{Driver, PASSWORD_NEEDS_TLS, TLS_FAILED, WRONG_PORT, ask};
+use iosdb_client::{
+    MemberError, MemberErrors,
+    driver::{Driver, ask},
+};
 use iosdb_core::{
     Revision, Span,
-    client::{ClientOptions, ExecutionMode, OperationId, Outcome},
+    client::{ClientOptions, ExecutionMode, OperationId, Outcome, WhyNotDone},
     message::{Body, ClientRequest, ReadMode},
     service::{Access, Service},
 };
@@ -99,32 +102,29 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
-/// Whether a connection error cannot be fixed by retrying: the wrong kind of port, or a TLS problem.
-pub fn is_permanent(error: &str) -> bool {
-    error.starts_with(WRONG_PORT) || tls_advice(error).is_some()
-}
-
-/// A hint for the user, if `error` is a TLS failure or a refusal to send a password in plaintext.
-pub fn tls_advice(error: &str) -> Option<&'static str> {
-    let all = [(TLS_FAILED, client_tls::ADVICE), (PASSWORD_NEEDS_TLS, login::PLAINTEXT_ADVICE)];
-    all.into_iter().find_map(|(cause, advice)| error.contains(cause).then_some(advice))
+fn advice(cause: Cause) -> Option<&'static str> {
+    match cause {
+        Cause::Tls => Some(client_tls::ADVICE),
+        Cause::PlaintextPassword => Some(login::PLAINTEXT_ADVICE),
+        _ => None,
+    }
 }
 
 /// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
 /// down.
-pub fn access_advice(error: &str) -> Option<&'static str> {
-    tls_advice(error).or(login::is_denial(error).then_some(login::DENIAL_ADVICE))
+pub fn access_advice(error: &MemberError) -> Option<&'static str> {
+    if error.is_denial() { Some(login::DENIAL_ADVICE) } else { advice(Cause::of(error)?) }
 }
 
-/// Appends the [`tls_advice`] to the message of a command that has failed.
+/// Appends advice about TLS to the message of a command that has failed.
 pub fn with_advice(mut error: CommandError) -> CommandError {
-    if let Some(advice) = tls_advice(&error.message).filter(|advice| !error.message.contains(advice)) {
+    if let Some(advice) = error.cause.and_then(advice) {
         error.message += &format!("\n{advice}");
     }
     error
 }
 
-/// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](is_permanent).
+/// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     check_ports_within(endpoints, PROBE_TIMEOUT)
 }
@@ -132,16 +132,11 @@ pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
 fn check_ports_within(endpoints: &[String], timeout: Span) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &String| {
         let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), timeout);
-        let error = std::io::Error::from(answer.err()?).to_string();
-        let separator = if error.starts_with(WRONG_PORT) { " is" } else { ":" };
-        is_permanent(&error).then(|| format!("{endpoint}{separator} {error}"))
+        let error = MemberError::from(answer.err()?);
+        error.is_permanent().then(|| (endpoint.clone(), error))
     };
-    let Some(errors) = endpoints.iter().map(permanent_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
-    let mut message = errors.join("; ");
-    if message.contains(WRONG_PORT) {
-        message += ". Specify the `client` address of a member with --endpoints";
-    }
-    Err(CommandError::new(Exit::Unreachable, message))
+    let errors = endpoints.iter().map(permanent_error).collect::<Option<_>>();
+    errors.map_or(Ok(()), |errors| Err(CommandError::misconfigured(&MemberErrors(errors))))
 }
 
 pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
@@ -240,7 +235,7 @@ impl Connection {
             }
             // The ports are probed only once, so allow enough time for a busy member to complete a handshake.
             let probe_timeout = Span(self.timeout.0 / 4).clamp(PROBE_TIMEOUT, Span::secs(3));
-            if self.client.connection_errors().any(|(_, error)| is_permanent(error))
+            if self.client.connection_errors().errors().any(MemberError::is_permanent)
                 && !std::mem::replace(&mut self.are_ports_checked, true)
                 && let Err(error) = check_ports_within(&self.endpoints, probe_timeout)
             {
@@ -256,6 +251,8 @@ impl Connection {
                 self.are_ports_checked = true;
                 Ok(Answer { revision, reply })
             }
+            // This reason names the addresses itself.
+            Outcome::NotDone { why: why @ WhyNotDone::OtherCluster(_) } => Err(CommandError::not_done(&why)),
             Outcome::NotDone { why } => Err(self.with_connection_errors(CommandError::not_done(&why))),
             Outcome::Unknown { why } => Err(self.with_connection_errors(CommandError::unknown(&why))),
         }
@@ -270,11 +267,9 @@ impl Connection {
     }
 
     fn with_connection_errors(&self, mut error: CommandError) -> CommandError {
-        // Endpoints that the message already mentions are skipped.
-        let details = self.client.connection_errors().filter(|(address, _)| !error.message.contains(address));
-        let details: String = details.map(|(address, error)| format!("; {address}: {error}")).collect();
-        error.message.push_str(&details);
-        error
+        let errors = self.client.connection_errors();
+        error.message.extend(errors.lines().map(|line| format!("; {line}")));
+        error.caused_by(errors.errors())
     }
 }
 

@@ -8,7 +8,6 @@ use crate::{
     children::program::own_path,
     config::{ClusterFile, Listen},
     exit::{CommandError, Exit},
-    login::is_denial,
     options::Global,
     output::{line, notice},
     serve_command::ServeCommand,
@@ -414,7 +413,7 @@ fn etcd_endpoints(cluster: &DevCluster) -> String {
 /// Whether a member is running, but denies the status request for lack of credentials.
 fn requires_credentials(member: &MemberProcess) -> bool {
     let target = Target { address: member.client.into(), tls: member.tls.clone() };
-    ask_status(target, Span::millis(500)).is_err_and(|error| is_denial(&error.to_string()))
+    ask_status(target, Span::millis(500)).is_err_and(|error| error.is_denial())
 }
 
 /// Reports each member that exits, until `stop` is set or all members have exited.

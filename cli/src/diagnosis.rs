@@ -10,12 +10,13 @@ mod remedies;
 mod text;
 
 use crate::{
-    members::{PolledMember, leader_of, statuses},
+    members::{NoReport, PolledMember, leader_of, statuses},
     output::format_span,
     shell_commands::{find_listener, is_service, quoted},
 };
 use Check::{CrossMember, Local};
 use advice::{Advice, replace, replace_inline, restart, start};
+use iosdb_client::MemberError;
 use iosdb_core::{
     NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
@@ -209,11 +210,11 @@ impl Subject<'_> {
 
 // ---- Current problems.
 
-fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Diagnosis {
-    if let Some(problem) = addresses::wrong_port(member, error) {
+fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -> Diagnosis {
+    if let Some(problem) = addresses::wrong_port(member) {
         return problem;
     }
-    if error == Refusal::NotReady.to_string() {
+    if matches!(error, NoReport::Failed(MemberError::Refused(Refusal::NotReady))) {
         let advice = "wait until the member has read its data; if this persists, its log says what it is waiting for";
         return ("it is still starting".to_owned(), advice.into());
     }

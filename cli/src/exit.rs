@@ -1,5 +1,6 @@
 //! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
+use iosdb_client::{MemberError, MemberErrors, Unreachable};
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
@@ -56,11 +57,70 @@ pub struct CommandError {
     pub exit: Exit,
     /// Empty if nothing should be printed, for example after a broken pipe.
     pub message: String,
+    pub cause: Option<Cause>,
+}
+
+/// The causes of an error to which a command adds advice.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Cause {
+    Tls,
+    PlaintextPassword,
+    /// Authentication or authorization has failed.
+    Denied,
+    /// A request exceeds `max_request_bytes`.
+    TooLarge,
+}
+
+impl Cause {
+    pub fn of(error: &MemberError) -> Option<Self> {
+        match error {
+            MemberError::Tls(_) | MemberError::TlsRequired => Some(Self::Tls),
+            MemberError::PasswordNeedsTls => Some(Self::PlaintextPassword),
+            MemberError::Refused(refusal) => Self::of_refusal(refusal),
+            _ => None,
+        }
+    }
+
+    fn of_refusal(refusal: &Refusal) -> Option<Self> {
+        match refusal {
+            Refusal::Denied(_) => Some(Self::Denied),
+            Refusal::TooLarge { .. } => Some(Self::TooLarge),
+            _ => None,
+        }
+    }
 }
 
 impl CommandError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into() }
+        Self { exit, message: message.into(), cause: None }
+    }
+
+    /// Records the cause of `errors`, unless a cause is already known.
+    pub fn caused_by<'e>(self, errors: impl IntoIterator<Item = &'e MemberError>) -> Self {
+        Self { cause: self.cause.or(errors.into_iter().filter_map(Cause::of).min()), ..self }
+    }
+
+    pub fn is_denial(&self) -> bool {
+        self.cause == Some(Cause::Denied)
+    }
+
+    /// The error for a cluster that cannot be reached. The message begins with `prefix`.
+    pub fn unreachable(prefix: &str, why: impl Into<Unreachable>) -> Self {
+        let why = why.into();
+        Self::new(Exit::Unreachable, format!("{prefix}{why}")).caused_by(why.errors())
+    }
+
+    /// The error for endpoints whose errors are all [permanent](MemberError::is_permanent).
+    pub fn misconfigured(errors: &MemberErrors) -> Self {
+        let is_wrong_port = |error: &MemberError| matches!(error, MemberError::WrongPort(_));
+        let describe = |(endpoint, error): &(String, MemberError)| {
+            format!("{endpoint}{} {error}", if is_wrong_port(error) { " is" } else { ":" })
+        };
+        let mut message = errors.0.iter().map(describe).collect::<Vec<_>>().join("; ");
+        if errors.errors().any(is_wrong_port) {
+            message += ". Specify the `client` address of a member with --endpoints";
+        }
+        Self::new(Exit::Unreachable, message).caused_by(errors.errors())
     }
 
     /// An operating system error, formatted as "cannot {action}: {error}".
@@ -107,7 +167,11 @@ impl CommandError {
             _ => false,
         };
         let exit = if is_unreachable { Exit::Unreachable } else { Exit::NotDone };
-        Self::new(exit, format!("not done: {why}"))
+        let cause = match why {
+            WhyNotDone::Refused(refusal) | WhyNotDone::Deadline { last: Some(refusal) } => Cause::of_refusal(refusal),
+            _ => None,
+        };
+        Self { exit, message: format!("not done: {why}"), cause }
     }
 
     /// Converts the error of a request that only prepares an operation, such as the lease grant before a put. Even if
@@ -146,7 +210,7 @@ impl From<LaunchError> for CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::NodeId;
+    use iosdb_core::{NodeId, rights::Denial};
 
     #[test]
     fn no_answer_and_a_refusal_have_different_exit_codes() {
@@ -155,6 +219,13 @@ mod tests {
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::NotReady) }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::OVERLOADED) }), Exit::NotDone);
         assert_eq!(exit(WhyNotDone::Refused(Refusal::TooLarge { limit: 1, actual: 2 })), Exit::NotDone);
+    }
+
+    #[test]
+    fn cause_does_not_depend_on_the_text() {
+        let error = |refusal| CommandError::not_done(&WhyNotDone::Refused(refusal));
+        assert!(error(Refusal::Denied(Denial::Forbidden)).is_denial());
+        assert!(!error(Refusal::Invalid(Denial::Forbidden.to_string())).is_denial());
     }
 
     #[test]

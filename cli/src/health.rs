@@ -204,7 +204,7 @@ fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> 
         }
         Ok(ClientResponse::Refused { refusal, .. }) => Err(failed(format!("refuses: {refusal}"))),
         Ok(_) => Err(failed("sent an unexpected answer".to_owned())),
-        Err(error) => Err(failed(format!("does not answer: {}", std::io::Error::from(error)))),
+        Err(error) => Err(failed(format!("does not answer: {error}"))),
     }
 }
 

@@ -8,7 +8,10 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
 };
-use iosdb_client::driver::{AskError, ask, ask_member, find_cluster};
+use iosdb_client::{
+    MemberError, MemberErrors, Unreachable,
+    driver::{AskError, ask, ask_member, find_cluster},
+};
 use iosdb_core::{
     NodeId,
     message::{Body, ClientRequest, ClientResponse, Refusal},
@@ -24,14 +27,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
-    let not_found = |why: String| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}"));
+    let not_found = |why: Unreachable| CommandError::unreachable("no leader was found; ", why);
     let mut candidates = endpoints(global)?;
-    let cluster = find_cluster(&candidates, tls().as_ref(), global.timeout);
-    let cluster = cluster.map_err(|why| not_found(why.to_string()))?;
+    let cluster = find_cluster(&candidates, tls().as_ref(), global.timeout).map_err(not_found)?;
     loop {
-        let (mut errors, mut has_answer) = (Vec::new(), false);
+        let (mut errors, mut has_answer) = (MemberErrors::default(), false);
         // Each candidate that was tried has left one error.
-        while let Some(endpoint) = candidates.get(errors.len()).cloned() {
+        while let Some(endpoint) = candidates.get(errors.0.len()).cloned() {
             match ask_member(cluster, at(endpoint.as_str()), request, global.timeout) {
                 Ok(ClientResponse::Refused {
                     refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady),
@@ -42,10 +44,10 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
                         candidates.extend(address.filter(|address| !candidates.contains(address)));
                     }
                     has_answer = true;
-                    errors.push(format!("{endpoint}: {refusal}"));
+                    errors.push(&endpoint, MemberError::Refused(refusal));
                 }
                 Ok(response) => return Ok((endpoint, response)),
-                Err(AskError::NotDelivered(error)) => errors.push(format!("{endpoint}: {error}")),
+                Err(AskError::NotDelivered(error)) => errors.push(&endpoint, error),
                 // The command may have taken effect, so it is not retried: another member could execute it again.
                 Err(AskError::NoAnswer(error)) => {
                     let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
@@ -54,7 +56,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
             }
         }
         if !has_answer || clock.now() >= deadline {
-            return Err(not_found(errors.join("; ")));
+            return Err(not_found(errors.into()));
         }
         #[expect(clippy::disallowed_methods, reason = "a command that only waits for an election")]
         std::thread::sleep(RETRY_INTERVAL);

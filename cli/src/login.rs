@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandError, Exit};
 use clap::Args;
-use iosdb_core::{Credentials, rights::Denial};
+use iosdb_core::Credentials;
 use iosdb_gateway::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::{
@@ -17,11 +17,6 @@ pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If
 /// The hint for a denied status or report request.
 pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator if you are \
     replacing a disk. To log in, set IOS_USER and IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
-
-/// Whether `error` reports an authentication or authorization failure.
-pub fn is_denial(error: &str) -> bool {
-    [Denial::NoUser, Denial::Credentials, Denial::Forbidden].iter().any(|denial| error.contains(&denial.to_string()))
-}
 
 #[derive(Args, Clone)]
 pub struct LoginOptions {

@@ -10,7 +10,7 @@ use crate::{
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use iosdb_client::{ChangeError, EditOutcome, Operator, driver::ask_status};
+use iosdb_client::{ChangeError, EditOutcome, MemberError, Operator, driver::ask_status};
 use iosdb_core::{
     Addresses, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
 };
@@ -241,8 +241,9 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
         match Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster()) {
             // A busy member may need longer than one attempt (1 s) to verify the password. The member caches the
             // result, so a retry can succeed.
-            Err(ChangeError::Unreachable(why)) if why.ends_with("timed out") && clock.now() < deadline => {}
-            Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, why)),
+            Err(ChangeError::Unreachable(why))
+                if why.errors().any(|error| matches!(error, MemberError::TimedOut)) && clock.now() < deadline => {}
+            Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, &why).caused_by(why.errors())),
             result => return Ok(result?),
         }
     }
@@ -251,7 +252,8 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
 /// Like [`roster_at`], but fails if a process with this id is already running.
 pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, CommandError> {
     let roster = roster_at(endpoint, timeout)?;
-    let status = ask_status(at(endpoint), timeout).map_err(|error| cannot_join(endpoint, error))?;
+    let status =
+        ask_status(at(endpoint), timeout).map_err(|error| cannot_join(endpoint, &error).caused_by([&error]))?;
     if status.reachable.contains(&id) || roster.learners.contains_key(&id) {
         let why = format!("{id} still runs, with another data directory; stop it first");
         return Err(CommandError::new(Exit::NotDone, why));

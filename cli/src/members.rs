@@ -3,12 +3,15 @@
 use crate::{
     client_tls::at,
     config::ClusterFile,
-    connection::{access_advice, endpoints, is_permanent},
+    connection::{access_advice, endpoints},
     exit::CommandError,
     options::Global,
     shell_commands::{as_user, is_service, machine},
 };
-use iosdb_client::driver::{AskError, WRONG_PORT, ask};
+use iosdb_client::{
+    MemberError,
+    driver::{AskError, ask},
+};
 use iosdb_core::{
     ClusterId, Epoch, NodeId, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, extended_report, is_address},
@@ -21,7 +24,7 @@ use iosdb_server::{
     Directory, Owner, Silence,
     overview::{Answer, Overview},
 };
-use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
+use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
 /// The timeout per member, so that a hung member does not block the command.
 const REPORT_TIMEOUT: Span = Span::secs(2);
@@ -33,7 +36,7 @@ pub struct PolledMember {
     /// The member's id. If it did not answer, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
-    pub answer: Result<Report, String>,
+    pub answer: Result<Report, NoReport>,
     /// Duration of the request.
     pub latency: Span,
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
@@ -43,6 +46,15 @@ pub struct PolledMember {
     pub is_connected: bool,
     /// How the member was started, if that is known from its own report or from another member's.
     pub start: Option<StartInfo>,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum NoReport {
+    #[error("{}", without_errno(.0))]
+    Failed(#[from] MemberError),
+    /// The member that has asked all others has no link to this one.
+    #[error("no link from {0}")]
+    NoLink(NodeId),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,10 +133,8 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let member = |(&node, answer): (&NodeId, &Result<Answer, Silence>)| {
         let answer = match answer {
             Ok(answer) => Ok(answer.report.clone()),
-            Err(Silence::Timeout) => Err("timed out".to_owned()),
-            Err(Silence::NoLink) if !is_reachable_by_others(node) => {
-                Err(format!("no link from {}", own_report.status.node))
-            }
+            Err(Silence::Timeout) => Err(MemberError::TimedOut.into()),
+            Err(Silence::NoLink) if !is_reachable_by_others(node) => Err(NoReport::NoLink(own_report.status.node)),
             Err(_) => return None,
         };
         let launch = own_report.launches.get(&node).filter(|launch| launch.is_printable());
@@ -186,9 +196,8 @@ impl PolledMember {
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
-            Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
-            Ok(_) => Err("unexpected answer".to_owned()),
-            Err(error) => Err(without_errno(&error.into())),
+            Ok(other) => Err(MemberError::from_response(other).into()),
+            Err(error) => Err(MemberError::from(error).into()),
         };
         let latency = clock.now().since(started);
         let midpoint_ns = started_ns + latency.0 / 2;
@@ -197,20 +206,25 @@ impl PolledMember {
         Self { endpoint, node, answer, latency, clock_offset_ns, is_connected, start: None }
     }
 
+    /// The error of the request to this member.
+    pub fn error(&self) -> Option<&MemberError> {
+        if let Err(NoReport::Failed(error)) = &self.answer { Some(error) } else { None }
+    }
+
     /// Whether the endpoint answers, but is not a client port.
     pub fn has_wrong_port(&self) -> bool {
-        self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
+        matches!(self.error(), Some(MemberError::WrongPort(_)))
     }
 
     /// Whether the endpoint is reachable, but fails in a way that retries cannot fix.
     pub fn has_permanent_error(&self) -> bool {
-        self.answer.as_ref().is_err_and(|error| is_permanent(error))
+        self.error().is_some_and(MemberError::is_permanent)
     }
 
     /// An error message with a hint, if the endpoint is reachable but denies this client access. Such a member must not
     /// be reported as stopped.
     pub fn access_error(&self) -> Option<String> {
-        let error = self.answer.as_ref().err()?;
+        let error = self.error()?;
         Some(format!("{}: {error}; {}", self.endpoint, access_advice(error)?))
     }
 
@@ -236,7 +250,7 @@ impl PolledMember {
 }
 
 /// The text of an error without its errno.
-fn without_errno(error: &io::Error) -> String {
+fn without_errno(error: &MemberError) -> String {
     let text = error.to_string();
     text.split_once(" (os error ").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }

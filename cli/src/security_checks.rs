@@ -13,8 +13,8 @@ use crate::{
     users,
 };
 use iosdb_client::{
-    Tls,
-    driver::{TLS_FAILED, Target, WRONG_PORT, ask},
+    MemberError, Tls, TlsError,
+    driver::{Target, ask},
 };
 use iosdb_core::{
     NodeId, Span,
@@ -22,7 +22,7 @@ use iosdb_core::{
 };
 use iosdb_net::tls::{Certificates, share_authority};
 use serde_json::{Value, json};
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 const PROBE_TIMEOUT: Span = Span::secs(2);
 
@@ -124,13 +124,11 @@ fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3]
 fn probe(address: &str, tls: Option<&Tls>, problem_and_remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
     let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
-    let refusal = if tls.is_some() { "it requires a client certificate" } else { "it speaks only TLS" };
-    match error.map(|error| io::Error::from(error).to_string()) {
-        Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
-        // A wrong-port error shows that a peer port has read the request, so the last arm treats that error like an
-        // answer: the check fails. Any other error leaves the result unknown.
-        Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
-        _ => Verdict::Fail(format!("{address} answers {problem_and_remedy}")),
+    match error.map(MemberError::from) {
+        Some(MemberError::TlsRequired | MemberError::Tls(TlsError::CertificateRequired)) => Verdict::Pass,
+        // A wrong-port error shows that a peer port has read the request, so it counts as an answer.
+        None | Some(MemberError::WrongPort(_)) => Verdict::Fail(format!("{address} answers {problem_and_remedy}")),
+        Some(error) => Verdict::Unknown(format!("{address}: {error}")),
     }
 }
 

@@ -125,7 +125,7 @@ impl StatusReport<'_> {
         let member_to_json = |(position, member): (usize, &PolledMember)| {
             let mut value = match &member.answer {
                 Ok(report) => self.report_to_json(report),
-                Err(error) => json!({ "error": error }),
+                Err(error) => json!({ "error": error.to_string() }),
             };
             value["address"] = member.endpoint.clone().into();
             let problem = self.problem(position);

@@ -4,7 +4,7 @@ use crate::{
     cluster,
     connection::Connection,
     exit::{CommandError, Exit},
-    login::{is_denial, read_new_password},
+    login::read_new_password,
     options::{Format, Global},
     output::{line, notice},
 };
@@ -245,7 +245,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
 /// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
     let mut session = Session { global, connection: Connection::open(global)? };
-    session.is_enabled().or_else(|error| if is_denial(&error.message) { Ok(true) } else { Err(error) })
+    session.is_enabled().or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
 }
 
 impl Session<'_> {

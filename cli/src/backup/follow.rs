@@ -146,7 +146,7 @@ fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Cat
 
 fn cluster_of(global: &Global) -> Result<ClusterId, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
-    cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))
+    cluster.map_err(|error| CommandError::unreachable("", error))
 }
 
 impl Worker {

@@ -25,7 +25,6 @@ use crate::{
     client_tls::{at, tls},
     connection::{Connection, endpoints},
     exit::{CommandError, Exit},
-    login::is_denial,
     members::{self, PolledMember},
     options::{Format, Global},
     output::notice,
@@ -116,7 +115,7 @@ fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, Com
     let operation = Operation::Backup(request);
     let access = if operation.writes() { Access::Write } else { Access::Read };
     connection.ask(access, encode_list(&[operation]).into()).map(|answer| answer.reply).map_err(|mut error| {
-        if is_denial(&error.message) {
+        if error.is_denial() {
             error.message += ". A backup needs the role ios:backup";
         }
         error
@@ -228,7 +227,7 @@ fn copy_from_any_source(
 ) -> Result<Copied, CommandError> {
     let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout)
-        .map_err(|error| unreachable(error.to_string()))?;
+        .map_err(|error| unreachable(error.to_string()).caused_by(error.errors()))?;
     let revision = if arguments.stale { Revision(0) } else { current_revision(global)? };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
@@ -277,7 +276,7 @@ fn current_revision(global: &Global) -> Result<Revision, CommandError> {
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let members = members::ask_all(global)?;
-    let denial = members.iter().find_map(|member| member.answer.as_ref().err().filter(|error| is_denial(error)));
+    let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
     if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
         let why = format!("no backup was taken: {why}. A backup needs the role ios:backup");
         return Err(CommandError::new(Exit::NotDone, why));

@@ -29,10 +29,13 @@ pub struct SnapshotCopy {
 impl SnapshotCopy {
     /// Connects to `member`, and waits until it has a snapshot that covers `min_index`.
     pub fn begin(cluster: ClusterId, member: Target, min_index: Index, timeout: Span) -> io::Result<SnapshotCopy> {
-        let mut connection = DirectConnection::to_member(cluster, &member, timeout)?;
+        let mut connection = DirectConnection::to_member(cluster, &member, timeout).map_err(io::Error::other)?;
         let mut last_written = None;
         loop {
-            match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index }))? {
+            match connection
+                .ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index }))
+                .map_err(io::Error::other)?
+            {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, timeout, snapshot: *snapshot, received_blocks: 0, checksum: 0 });
                 }
@@ -65,7 +68,8 @@ impl SnapshotCopy {
         loop {
             match self
                 .connection
-                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.received_blocks }))?
+                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.received_blocks }))
+                .map_err(io::Error::other)?
             {
                 ClientResponse::SnapshotBlock { payload, .. }
                     if payload.len() == seal.bytes_of(self.received_blocks) =>

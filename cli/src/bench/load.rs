@@ -150,10 +150,9 @@ fn run_requests(
             }
         });
         if let Some(mut last_error) = last_error {
-            for (address, error) in driver.connection_errors() {
-                last_error.message.push_str(&format!("; {address}: {error}"));
-            }
-            return Err(last_error);
+            let errors = driver.connection_errors();
+            last_error.message.extend(errors.lines().map(|line| format!("; {line}")));
+            return Err(last_error.caused_by(errors.errors()));
         }
     }
     Ok(())

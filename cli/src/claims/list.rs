@@ -4,7 +4,6 @@ use super::printable;
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
-    login::is_denial,
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -23,7 +22,7 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let (mut connection, mut listing) = (Connection::open(global)?, LockListing::new(prefix));
     while let Some(request) = listing.request() {
         let answer = connection.ask(Access::Read, request).map_err(|mut error| {
-            if prefix.is_empty() && is_denial(&error.message) {
+            if prefix.is_empty() && error.is_denial() {
                 error.message += "; if you may read only some keys, add --prefix PREFIX";
             }
             error

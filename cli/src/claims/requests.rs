@@ -13,7 +13,9 @@ impl From<StoreError> for CommandError {
             StoreError::Refused(error @ ExecutionError::LeaseNotFound(_)) => {
                 return CommandError::new(Exit::False, error.to_string());
             }
-            StoreError::Unreachable(_) => Exit::Unreachable,
+            StoreError::Unreachable(errors) => {
+                return CommandError::new(Exit::Unreachable, error.to_string()).caused_by(errors.errors());
+            }
             StoreError::Invalid(_) => Exit::Usage,
             StoreError::Refused(_) | StoreError::ReplyLost(BriefReply::Refused) => Exit::NotDone,
             _ => Exit::Error,

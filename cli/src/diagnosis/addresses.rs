@@ -57,9 +57,10 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 /// Detects an endpoint that is not a client port, or that does not serve this client.
-pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis> {
+pub(super) fn wrong_port(member: &PolledMember) -> Option<Diagnosis> {
+    let error = member.error()?;
     if let Some(advice) = access_advice(error) {
-        return Some((error.to_owned(), advice.into()));
+        return Some((error.to_string(), advice.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next_step = if member.node.is_some() {

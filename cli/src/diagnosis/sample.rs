@@ -81,7 +81,7 @@ pub fn silent(id: u8) -> PolledMember {
     PolledMember {
         endpoint: endpoint(id),
         node: Some(NodeId(id)),
-        answer: Err("refused".to_owned()),
+        answer: Err(iosdb_client::MemberError::from(std::io::Error::other("refused")).into()),
         latency: Span::ZERO,
         clock_offset_ns: 0,
         is_connected: false,

@@ -53,7 +53,7 @@ pub fn export(
     at: Option<u64>,
 ) -> Result<Exit, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
-    let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
+    let cluster = cluster.map_err(|error| CommandError::unreachable("", error))?;
     export_of(cluster, connection, prefix, at)
 }
 
@@ -351,7 +351,8 @@ pub fn import(
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let advice = "nothing is lost if you import the file again";
-        CommandError::new(exit, format!("{written} of {total} keys were written before an error: {error}; {advice}"))
+        let message = format!("{written} of {total} keys were written before an error: {error}; {advice}");
+        CommandError { exit, message, ..error }
     })?;
     let Import { written, deleted, revision, .. } = import;
     super::show_final_revision(global, revision);

@@ -21,7 +21,7 @@ pub use export::export;
 use super::{arguments::Etcd, ask_until_results, lists::found_in, outcome_of};
 use crate::{
     connection::{Answer, Connection},
-    exit::{CommandError, Exit},
+    exit::{Cause, CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
@@ -58,8 +58,6 @@ const REVISION_OFFSET: i64 = 1_000_000_000_000;
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
 const OPERATION_OVERHEAD_BYTES: usize = 32;
-/// Substring that identifies the error for exceeding a member's `max_request_bytes`.
-const TOO_LARGE_TEXT: &str = "bytes are over the limit of";
 /// The maximum number of leases in one refresh request.
 const REFRESH_BATCH_LEASES: usize = 10_000;
 /// The longest interval between two reads of etcd's list of leases.
@@ -349,7 +347,7 @@ impl Import<'_> {
     fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
         let batch = Bytes::from(batch);
         let answer = self.ask(Access::Write, batch.clone()).map_err(|error| match error {
-            CopyError::Unreachable(error) if error.message.contains(TOO_LARGE_TEXT) => too_large(&batch, &error),
+            CopyError::Unreachable(error) if error.cause == Some(Cause::TooLarge) => too_large(&batch, &error),
             error => error,
         })?;
         match Reply::decode(&answer.reply) {

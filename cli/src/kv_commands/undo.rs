@@ -10,7 +10,6 @@ use super::arguments::{Revert, Undo, UndoOptions};
 use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},
-    login::is_denial,
     moment::Moment,
     options::Global,
     output::notice,
@@ -43,7 +42,7 @@ pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> R
     let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
     let scope = Scope { first: *first, last: *last, deletions_only: *deleted, with_leases: options.with_leases };
     let plan = plan_from_history(connection, Planner::new(keys, scope)).map_err(|mut error| {
-        if keys == Keys::ALL && is_denial(&error.message) {
+        if keys == Keys::ALL && error.is_denial() {
             error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
         }
         error

@@ -166,7 +166,7 @@ impl NewDisk {
                 Ok(status) => status,
                 // The member does not answer while it is busy or stopping. The next iteration retries.
                 Err(error) => {
-                    if let Some(advice) = access_advice(&error.to_string()) {
+                    if let Some(advice) = access_advice(&error) {
                         wait_log.log(format!("this disk cannot ask for its own status: {error}; {advice}"));
                     }
                     continue;

@@ -7,7 +7,10 @@ use crate::{
     options::Global,
     output::notice,
 };
-use iosdb_client::driver::{DirectConnection, find_cluster};
+use iosdb_client::{
+    MemberError, MemberErrors, Unreachable,
+    driver::{DirectConnection, find_cluster},
+};
 use iosdb_core::{
     ClusterId, Span,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, Topic},
@@ -15,7 +18,6 @@ use iosdb_core::{
 use iosdb_gateway::messages::iospb::MissingMember;
 use prost::Message;
 use serde_json::{Value, json};
-use std::io;
 
 pub struct Surveyor {
     cluster: ClusterId,
@@ -34,8 +36,8 @@ impl Surveyor {
     }
 
     pub fn ask<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
-        let mut errors = Vec::new();
-        while errors.len() < self.endpoints.len() {
+        let mut errors = MemberErrors::default();
+        while errors.0.len() < self.endpoints.len() {
             let why = match self.log_in_and_ask(topic) {
                 Ok(ClientResponse::Survey { payload, .. }) => {
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
@@ -43,28 +45,24 @@ impl Surveyor {
                 Ok(ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
                     return Err(CommandError::new(Exit::NotDone, format!("not done: {denial}")));
                 }
-                Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
-                Ok(_) => "it gave an unexpected answer".to_owned(),
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    format!("{error}; the member may be running an older version")
-                }
-                Err(error) => error.to_string(),
+                Ok(other) => MemberError::from_response(other),
+                Err(error) => error,
             };
-            errors.push(format!("{}: {why}", self.endpoints[0]));
+            errors.push(&self.endpoints[0], why);
             self.connection = None;
             self.endpoints.rotate_left(1);
         }
-        Err(no_member(errors.join("; ")))
+        Err(no_member(errors))
     }
 
-    fn log_in_and_ask(&mut self, topic: Topic) -> io::Result<ClientResponse> {
+    fn log_in_and_ask(&mut self, topic: Topic) -> Result<ClientResponse, MemberError> {
         let connection = self.connection.take().map_or_else(|| self.connect(), Ok)?;
         let connection = self.connection.insert(connection);
         connection.set_timeout(self.timeout);
         Ok(connection.ask(&ClientRequest::new(0, Admin::Survey(topic)))?)
     }
 
-    fn connect(&mut self) -> io::Result<DirectConnection> {
+    fn connect(&mut self) -> Result<DirectConnection, MemberError> {
         let mut connection = DirectConnection::to_member(self.cluster, &at(self.endpoints[0].as_str()), self.timeout)?;
         if let ClientResponse::Members { members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
             let new_endpoints: Vec<_> =
@@ -75,8 +73,8 @@ impl Surveyor {
     }
 }
 
-fn no_member(why: impl std::fmt::Display) -> CommandError {
-    CommandError::new(Exit::Unreachable, format!("no member answers; {why}"))
+fn no_member(why: impl Into<Unreachable>) -> CommandError {
+    CommandError::unreachable("no member answers; ", why)
 }
 
 /// The notice about a member whose clients are missing from the survey's result.

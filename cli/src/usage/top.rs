@@ -49,7 +49,7 @@ fn keep_redrawing(
                 let missing: String = top.missing.iter().map(|member| describe_missing(member) + "\n").collect();
                 format!("{missing}\n{}", tables(&top, rows_max.min(rows_per_table.max(1))))
             }
-            Err(CommandError { exit: Exit::Unreachable, message }) => message.replace("; ", "\n"),
+            Err(CommandError { exit: Exit::Unreachable, message, .. }) => message.replace("; ", "\n"),
             Err(error) => return Err(error),
         };
         redraw(&format!("Traffic of all members in the last 5 to 10 seconds. Press Ctrl-C to quit.\n{text}"))?;

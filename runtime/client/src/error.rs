@@ -1,5 +1,6 @@
 //! The errors of calls to the store. Each error also tells whether the failed request took effect.
 
+use crate::member_error::MemberErrors;
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_store::{BriefReply, ExecutionError};
 use std::io;
@@ -11,9 +12,9 @@ pub enum StoreError {
     /// No member accepted the request, for example because of a timeout, overload or a size limit.
     #[error("not done: {0}")]
     NotDone(WhyNotDone),
-    /// No member answered in time. The text lists the connection errors by address.
+    /// No member answered in time.
     #[error("not done: no member answered in time; {0}")]
-    Unreachable(String),
+    Unreachable(MemberErrors),
     /// The store refused the request, for example because its lease has expired.
     #[error("not done: {0}")]
     Refused(ExecutionError),

@@ -42,6 +42,7 @@ pub mod driver;
 mod entry;
 mod error;
 mod history;
+mod member_error;
 mod monitor;
 mod operator;
 mod transaction;
@@ -58,12 +59,13 @@ pub use iosdb_core::{
     message::Refusal,
     rights::Denial,
 };
-pub use iosdb_net::tls::ClientTls as Tls;
 #[cfg(feature = "tls")]
 pub use iosdb_net::tls::TlsFileError;
+pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use iosdb_store::{
     BriefReply, ExecutionError, Relation,
     recipes::{Fence, Leader},
 };
+pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};
 pub use operator::{ChangeError, EditOutcome, Operator};
 pub use transaction::{Committed, Compare, Operation, OperationResult, Transaction};

@@ -6,13 +6,14 @@ use crate::{
     Tls,
     addresses::parse_addresses,
     driver::{AskError, Target, ask_member, find_cluster},
+    member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
     Change, ChangeProgress, ClusterId, Edit, EditError, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_net::clock::Clock;
-use std::{collections::VecDeque, io, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,7 +27,10 @@ const PROPOSAL_INTERVAL: Span = Span::secs(1);
 pub enum ChangeError {
     /// No leader was found. Nothing was changed.
     #[error("no leader was found; {0}")]
-    Unreachable(String),
+    Unreachable(Unreachable),
+    /// An argument is invalid, so nothing was sent.
+    #[error("not done: {0}")]
+    Invalid(String),
     /// The edit is not valid for the current configuration. Nothing was changed.
     #[error("not done: {0}")]
     Edit(EditError),
@@ -63,7 +67,7 @@ pub struct Operator {
     /// that was last found is first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
-    errors: Vec<String>,
+    errors: MemberErrors,
     clock: Clock,
     timeout: Span,
     /// When the current change times out.
@@ -84,11 +88,18 @@ impl Operator {
         tls: impl Into<Option<Tls>>,
     ) -> Result<Self, ChangeError> {
         let tls = tls.into();
-        let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Unreachable)?;
+        let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Invalid)?;
         let (clock, timeout) = (Clock::default(), Span::from(timeout));
-        let cluster =
-            find_cluster(&endpoints, tls.as_ref(), timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
-        Ok(Self { cluster, tls, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
+        let cluster = find_cluster(&endpoints, tls.as_ref(), timeout).map_err(ChangeError::Unreachable)?;
+        Ok(Self {
+            cluster,
+            tls,
+            endpoints: endpoints.into(),
+            errors: MemberErrors::default(),
+            clock,
+            timeout,
+            deadline: Time::ZERO,
+        })
     }
 
     fn target(&self, endpoint: &str) -> Target {
@@ -98,13 +109,13 @@ impl Operator {
     /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
         let (mut newest, mut index): (Option<Roster>, usize) = (None, 0);
-        self.errors.clear();
+        self.errors.0.clear();
         while let Some(endpoint) = self.endpoints.get(index).cloned() {
             index += 1;
             let roster = match self.roster_at(&endpoint) {
                 Ok(roster) => roster,
                 Err(why) => {
-                    self.errors.push(format!("{endpoint}: {why}"));
+                    self.errors.push(&endpoint, why);
                     continue;
                 }
             };
@@ -120,15 +131,13 @@ impl Operator {
             }
             newest = if is_outdated { newest } else { Some(roster) };
         }
-        newest.ok_or_else(|| ChangeError::Unreachable(self.errors.join("; ")))
+        newest.ok_or_else(|| ChangeError::Unreachable(self.errors.clone().into()))
     }
 
-    fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
-        match ask_member(self.cluster, self.target(endpoint), &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT) {
-            Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
-            Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
-            Ok(_) => Err("it gave an unexpected answer".to_owned()),
-            Err(error) => Err(io::Error::from(error).to_string()),
+    fn roster_at(&self, endpoint: &str) -> Result<Roster, MemberError> {
+        match ask_member(self.cluster, self.target(endpoint), &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT)? {
+            ClientResponse::Roster { roster, .. } => Ok(*roster),
+            other => Err(MemberError::from_response(other)),
         }
     }
 
@@ -156,9 +165,7 @@ impl Operator {
             let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
             let before = initial.insert(before.unwrap_or_else(|| roster.clone()));
             let retryable_error = match roster.edited(edit) {
-                _ if !is_from_leader(&roster) => {
-                    ChangeError::Unreachable([&self.errors[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
-                }
+                _ if !is_from_leader(&roster) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
                 Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
                 Ok(Some(change)) => {
                     check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;

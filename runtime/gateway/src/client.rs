@@ -5,7 +5,7 @@
 //! polled for its reply.
 
 use crate::{
-    error::{COMPACTED, Code, UNEXPECTED_COMPRESSION},
+    error::{COMPACTED, Code, LEASE_EXISTS, UNEXPECTED_COMPRESSION},
     grpc::{self, PREFIX_LENGTH},
     transport::{CloseReason, Pipe, RESET_STREAM_DURATION},
 };
@@ -70,6 +70,11 @@ impl CallError {
     /// Whether the reply exceeded a size limit.
     pub fn is_too_long(&self) -> bool {
         self.code == Code::ResourceExhausted
+    }
+
+    /// Whether a lease with the requested id exists. etcd tells this from other failed preconditions only by its text.
+    pub fn is_duplicate_lease(&self) -> bool {
+        self.text == LEASE_EXISTS.text
     }
 
     /// Whether the requested revision is compacted.

@@ -38,6 +38,7 @@ mod stream;
 mod timer;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub mod tls;
+mod tls_error;
 
 pub use io_uring::{BATCH_MAX, BATCH_MIN, BatchRead, IoBatch};
 pub use listener::{BoundSocket, ListenError, Listener};
@@ -47,6 +48,7 @@ pub use read_buffer::ReadBuffer;
 pub use slab::{Slab, enqueue_once};
 pub use stream::{PROGRESS_INTERVAL, Stream, StreamError};
 pub use timer::Timer;
+pub use tls_error::TlsError;
 
 use std::{
     fs::File,

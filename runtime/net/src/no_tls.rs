@@ -35,7 +35,7 @@ impl Session {
         match *self {}
     }
 
-    pub fn receive(&mut self, _: &[u8], _: impl FnMut(&[u8])) -> Result<(), String> {
+    pub fn receive(&mut self, _: &[u8], _: impl FnMut(&[u8])) -> Result<(), crate::tls_error::TlsError> {
         match *self {}
     }
 

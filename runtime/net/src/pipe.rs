@@ -4,7 +4,7 @@
 //! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call returns
 //! `WouldBlock`. A read that does not fill its buffer also clears `is_readable`.
 
-use crate::{io_uring::BatchRead, tls::Session};
+use crate::{io_uring::BatchRead, tls::Session, tls_error::TlsError};
 use bytes::{Bytes, BytesMut};
 use iosdb_core::wire::Encoded;
 use mio::{Interest, Registry, Token, net::TcpStream};
@@ -59,7 +59,7 @@ pub enum PipeError {
     Io(io::Error),
     /// The other end has violated the TLS protocol. The send queue holds a TLS alert to tell it so.
     #[error("{0}")]
-    Tls(String),
+    Tls(TlsError),
 }
 
 impl Pipe {

@@ -3,7 +3,7 @@
 use super::native::Native;
 use iosdb_core::{Caller, Time, wire::MAGIC};
 use iosdb_gateway::Scope;
-use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
+use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};
 
 /// A socket that a listener has accepted.
@@ -93,7 +93,8 @@ impl Connection {
         let tls = self.pipe.tls();
         if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
             let invalid = |error| {
-                PipeError::Tls(format!("the common name in the client's certificate is not a valid user name: {error}"))
+                let why = format!("the common name in the client's certificate is not a valid user name: {error}");
+                PipeError::Tls(TlsError::Other(why))
             };
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }

@@ -146,7 +146,7 @@ impl Clients {
             Ok(()) => {}
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
-                self.close_gracefully(now, id, &why, inputs);
+                self.close_gracefully(now, id, &why.to_string(), inputs);
             }
             Err(error) => return Err(error.to_string()),
         }

@@ -580,7 +580,7 @@ impl Peers {
         if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
             // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
             let (_, remote) = (socket.stream.pipe.flush(None), socket.remote);
-            self.log_refusal(now, remote, why);
+            self.log_refusal(now, remote, &why.to_string());
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;

@@ -51,8 +51,8 @@ pub fn export(
     }
     let mut export = Export { connection, etcd };
     let Comparison { revision, keys, .. } = export.copy().map_err(|error| {
-        let CommandError { exit, message, .. } = error.into_command_error();
-        CommandError::new(exit, format!("{message}; to resume, repeat the command with --replace"))
+        let error = error.into_command_error();
+        CommandError { message: format!("{error}; to resume, repeat the command with --replace"), ..error }
     })?;
     // etcdutl adds `bump` to etcd's current revision. The current revision may already be high after an earlier
     // rollback, so it is subtracted here.
@@ -183,6 +183,6 @@ impl Export<'_> {
         }
         let results = self.etcd.call_all("/etcdserverpb.Lease/LeaseGrant", &grants)?;
         let mut errors = results.into_iter().filter_map(Result::err);
-        errors.find(|error| !error.text.contains("lease already exists")).map_or(Ok(ended), |error| Err(error.into()))
+        errors.find(|error| !error.is_duplicate_lease()).map_or(Ok(ended), |error| Err(error.into()))
     }
 }

@@ -3,13 +3,16 @@
 //! [`ask`] accepts an answer from any node. Commands that change something use [`ask_member`], which first checks that
 //! the node belongs to the intended cluster.
 
-use crate::Tls;
+use crate::{
+    Tls,
+    member_error::{MemberError, MemberErrors, Unreachable},
+};
 use iosdb_core::{
     Caller, ClusterId, Span, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status, extended_report},
     rights::Need,
-    wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
+    wire::{Encoder, FrameReader, SmallPayloads},
 };
 use iosdb_net::{
     clock::{Clock, until},
@@ -23,13 +26,6 @@ use std::{
 
 /// How long [`find_cluster`] waits for each node to report its cluster.
 const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
-
-/// The prefix of the errors reported when a port answers but is not a member's client port.
-pub const WRONG_PORT: &str = "not a client port of Ios";
-/// The prefix of the error reported when a member of another cluster answers at an address.
-pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
-/// Prefix of the error message for a TLS failure, such as a protocol mismatch or an untrusted certificate.
-pub const TLS_FAILED: &str = "no TLS connection";
 
 /// A node's client address, and how to connect to it. Converting an address with `From` gives a target without TLS.
 #[derive(Clone, Debug)]
@@ -45,26 +41,24 @@ impl<A: Into<Address>> From<A> for Target {
 }
 
 /// Asks a node for its status.
-pub fn ask_status(target: impl Into<Target>, timeout: Span) -> io::Result<Status> {
+pub fn ask_status(target: impl Into<Target>, timeout: Span) -> Result<Status, MemberError> {
     match ask(target, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
-        ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
-        _ => Err(io::Error::other("it sent an unexpected response")),
+        other => Err(MemberError::from_response(other)),
     }
 }
 
 /// Asks a node for its status and for information about its machine.
-pub fn ask_report(target: impl Into<Target>, timeout: Span) -> io::Result<Report> {
+pub fn ask_report(target: impl Into<Target>, timeout: Span) -> Result<Report, MemberError> {
     match ask(target, &ClientRequest::new(extended_report::TAG, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
-        ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
-        _ => Err(io::Error::other("it sent an unexpected response")),
+        other => Err(MemberError::from_response(other)),
     }
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    DirectConnection::open(&target.into(), timeout)?.log_in_and_ask(request)
+    DirectConnection::open(&target.into(), timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(request)
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -79,10 +73,10 @@ pub fn ask_member(
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
 /// says which address belongs to which cluster, or why no node answers.
-pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> io::Result<ClusterId> {
+pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
-    let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
+    let (mut choice, mut errors) = (ClusterChoice::new(addresses), MemberErrors::default());
     for address in addresses {
         let time_left = deadline.since(clock.now()).min(FIND_CLUSTER_TIMEOUT);
         let target = Target { address: address.as_str().into(), tls: tls.cloned() };
@@ -93,14 +87,14 @@ pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> i
             Ok(_) => choice.record_silence(address),
             Err(error) => {
                 choice.record_silence(address);
-                errors.push(format!("{address}: {}", io::Error::from(error)));
+                errors.push(address, error);
             }
         }
         if let Some(cluster) = choice.chosen() {
             return Ok(cluster);
         }
     }
-    Err(io::Error::other(choice.explain_failure().unwrap_or_else(|| errors.join("; "))))
+    Err(choice.explain_failure().map_or(errors.into(), Unreachable::Ambiguous))
 }
 
 /// A connection to one node, for one request at a time.
@@ -114,14 +108,12 @@ pub struct DirectConnection {
 
 impl DirectConnection {
     /// Connects to a node. Fails unless the node belongs to `cluster`.
-    pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> io::Result<Self> {
+    pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Self, MemberError> {
         let mut connection = Self::open(target, timeout)?;
         match connection.handshake()? {
             ClientResponse::Members { cluster: Some(actual), .. } if actual.id == cluster => Ok(connection),
-            ClientResponse::Members { cluster: Some(actual), .. } => {
-                Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", actual.id)))
-            }
-            _ => Err(io::Error::other("it belongs to no cluster yet")),
+            ClientResponse::Members { cluster: Some(actual), .. } => Err(MemberError::OtherCluster(actual.id)),
+            _ => Err(MemberError::NoCluster),
         }
     }
 
@@ -135,18 +127,18 @@ impl DirectConnection {
         self.clock.now() >= self.deadline
     }
 
-    fn open(Target { address, tls }: &Target, timeout: Span) -> Result<Self, AskError> {
+    fn open(Target { address, tls }: &Target, timeout: Span) -> Result<Self, MemberError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
-        let socket = connect_until(address, &mut clock, deadline).map_err(AskError::NotDelivered)?;
-        socket.set_nodelay(true).map_err(AskError::NotDelivered)?;
+        let socket = connect_until(address, &mut clock, deadline)?;
+        socket.set_nodelay(true)?;
         let tls = tls.as_ref().map(|tls| tls.session(&address.to_string())).transpose();
-        Ok(Self { socket, tls: tls.map_err(AskError::NotDelivered)?, clock, deadline })
+        Ok(Self { socket, tls: tls?, clock, deadline })
     }
 
     /// Logs in with the default credentials, if any, and requests the member list. The response arrives only after the
     /// password has been checked.
-    fn handshake(&mut self) -> io::Result<ClientResponse> {
+    fn handshake(&mut self) -> Result<ClientResponse, MemberError> {
         let login = super::login::login_request(None, self.tls.is_some(), self.socket.peer_addr())?;
         Ok(self.exchange(login, &ClientRequest::new(0, Body::Members))?)
     }
@@ -172,8 +164,11 @@ impl DirectConnection {
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));
         let frames: Vec<_> =
-            frames.collect::<Result<_, _>>().map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
-        self.send(&frames.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
+            frames.collect::<Result<_, _>>().map_err(|error| AskError::NotDelivered(MemberError::Frame(error)))?;
+        self.send(&frames.concat())
+            .map_err(MemberError::from)
+            .and_then(|()| self.read_response())
+            .map_err(AskError::NoAnswer)
     }
 
     /// Sends `plaintext` and any pending TLS records. The TLS session buffers `plaintext` until the TLS handshake is
@@ -184,7 +179,7 @@ impl DirectConnection {
         self.socket.write_all(&tls.take_output())
     }
 
-    fn read_response(&mut self) -> io::Result<ClientResponse> {
+    fn read_response(&mut self) -> Result<ClientResponse, MemberError> {
         let (mut reader, mut payloads) = (FrameReader::<ClientResponse>::default(), SmallPayloads::default());
         let (mut scratch, mut decrypted) = ([0; 1 << 16], Vec::new());
         loop {
@@ -195,28 +190,29 @@ impl DirectConnection {
                 let received = tls.receive(bytes, |plain| decrypted.extend_from_slice(plain));
                 // Flush even after an error, so that the member receives the TLS alert.
                 let sent = self.send(&[]);
-                received.map_err(|why| io::Error::other(format!("{TLS_FAILED}: {why}"))).and(sent)?;
+                received.map_err(MemberError::Tls)?;
+                sent?;
                 bytes = &decrypted;
             }
-            if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(decode_error)? {
+            if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(MemberError::undecodable)? {
                 return Ok(response);
             }
         }
     }
 
     /// Reads at least one byte from the socket. Fails if the deadline passes first.
-    fn read(&mut self, scratch: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, scratch: &mut [u8]) -> Result<usize, MemberError> {
         loop {
             let time_left = until(self.clock.now(), self.deadline);
             if time_left.is_zero() {
-                return Err(io::ErrorKind::TimedOut.into());
+                return Err(MemberError::TimedOut);
             }
             self.socket.set_read_timeout(Some(time_left))?;
             return match self.socket.read(scratch) {
-                Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other end")),
+                Ok(0) => Err(MemberError::Closed),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
-                result => result,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(MemberError::TimedOut),
+                result => Ok(result?),
             };
         }
     }
@@ -249,34 +245,18 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
 }
 
 /// Why a request has no answer.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum AskError {
     /// The node has certainly not received the request.
-    NotDelivered(io::Error),
+    NotDelivered(MemberError),
     /// The node may have received and executed the request.
-    NoAnswer(io::Error),
+    NoAnswer(MemberError),
 }
 
-impl From<AskError> for io::Error {
+impl From<AskError> for MemberError {
     fn from(error: AskError) -> Self {
         let (AskError::NotDelivered(error) | AskError::NoAnswer(error)) = error;
         error
     }
-}
-
-pub(super) fn frame_io_error(error: FrameError) -> io::Error {
-    io::Error::other(error.to_string())
-}
-
-/// The error for an answer that cannot be decoded. If the port speaks another protocol, the error says so.
-pub(super) fn decode_error(error: FrameError) -> io::Error {
-    let reason = match error {
-        FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
-        FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",
-        // The first byte of a TLS alert record.
-        FrameError::Magic(0x15) => return io::Error::other(format!("{TLS_FAILED}: it speaks only TLS")),
-        FrameError::Magic(_) => "it speaks another protocol",
-        _ => return frame_io_error(error),
-    };
-    io::Error::other(format!("{WRONG_PORT}: {reason}"))
 }

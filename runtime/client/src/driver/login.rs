@@ -1,5 +1,6 @@
 //! Builds the login request that is sent first on each connection.
 
+use crate::member_error::MemberError;
 use iosdb_core::{
     Credentials,
     message::{Body, ClientRequest},
@@ -12,9 +13,6 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
-
-/// The error message when the client refuses to send a password in plaintext.
-pub const PASSWORD_NEEDS_TLS: &str = "a password needs TLS, or a loopback address";
 
 static DEFAULT_CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 static IS_PLAINTEXT_ALLOWED: AtomicBool = AtomicBool::new(false);
@@ -42,10 +40,10 @@ pub(super) fn login_request(
     client_credentials: Option<&Credentials>,
     has_tls: bool,
     peer: io::Result<SocketAddr>,
-) -> io::Result<Option<ClientRequest>> {
+) -> Result<Option<ClientRequest>, MemberError> {
     let Some(credentials) = client_credentials.or(DEFAULT_CREDENTIALS.get()) else { return Ok(None) };
     if !has_tls && !IS_PLAINTEXT_ALLOWED.load(Relaxed) && !peer?.ip().to_canonical().is_loopback() {
-        return Err(io::Error::other(PASSWORD_NEEDS_TLS));
+        return Err(MemberError::PasswordNeedsTls);
     }
     Ok(Some(ClientRequest::new(0, Body::Login(Box::new(credentials.clone())))))
 }
@@ -58,7 +56,7 @@ mod tests {
     fn plaintext_password_is_not_sent_to_a_remote_host() {
         let credentials = Credentials { user: "ada".into(), password: "marker".into() };
         let login = |peer: &str| login_request(Some(&credentials), false, Ok(peer.parse().unwrap()));
-        assert!(login("10.0.0.1:7200").is_err());
+        assert!(matches!(login("10.0.0.1:7200"), Err(MemberError::PasswordNeedsTls)));
         assert!(login_request(Some(&credentials), true, Ok("10.0.0.1:7200".parse().unwrap())).is_ok());
         let request = login("127.0.0.1:7200").unwrap().unwrap();
         assert!(!format!("{request} {request:?}").contains("marker"));

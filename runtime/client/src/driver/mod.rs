@@ -29,15 +29,14 @@ mod login;
 mod routes;
 mod shared_connection;
 
-pub use direct::{
-    AskError, DirectConnection, TLS_FAILED, Target, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect,
-    find_cluster,
-};
-pub use login::{PASSWORD_NEEDS_TLS, allow_plaintext_passwords, set_default_credentials};
+pub use direct::{AskError, DirectConnection, Target, ask, ask_member, ask_report, ask_status, connect, find_cluster};
+pub use login::{allow_plaintext_passwords, set_default_credentials};
 
-use crate::Tls;
+use crate::{
+    Tls,
+    member_error::{MemberError, MemberErrors},
+};
 use bytes::Bytes;
-use direct::{OTHER_CLUSTER, decode_error};
 use inputs::Inputs;
 use iosdb_core::{
     ClusterId, Credentials, Revision, Span, Time,
@@ -50,7 +49,7 @@ use iosdb_core::{
     wire::Encoder,
 };
 use iosdb_net::{
-    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, Pipe, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
+    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, Pipe, ReadBuffer, Slab, Stream, Timer,
     clock::Clock,
     enqueue_once,
     names::{Address, Resolver},
@@ -175,7 +174,7 @@ pub struct Driver {
     read_buffer: ReadBuffer,
     io_batch: IoBatch,
     /// For each address, why its last connection or connection attempt failed. A new connection removes the entry.
-    connection_errors: BTreeMap<String, String>,
+    connection_errors: BTreeMap<String, MemberError>,
     /// The addresses that were passed to [`Driver::new`].
     initial_addresses: Vec<String>,
     tls: Option<Tls>,
@@ -381,14 +380,14 @@ impl Driver {
     }
 
     /// The addresses whose last connection attempt failed, each with the error.
-    pub fn connection_errors(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.connection_errors.iter().map(|(address, error)| (address.as_str(), error.as_str()))
+    pub fn connection_errors(&self) -> MemberErrors {
+        MemberErrors(self.connection_errors.clone().into_iter().collect())
     }
 
     /// Whether the cluster appears to have been replaced, as after a restore: all initial addresses fail, and some
     /// address reports a different cluster id. This is only a hint; the original cluster may be reachable elsewhere.
     pub fn seems_replaced(&self) -> bool {
-        self.connection_errors.values().any(|error| error.starts_with(OTHER_CLUSTER))
+        self.connection_errors.values().any(|error| matches!(error, MemberError::OtherCluster(_)))
             && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
     }
 
@@ -510,7 +509,7 @@ impl Driver {
             ClientOutput::Note(ClientNote::OtherCluster { endpoint, cluster }) => {
                 let address = self.lanes[lane].addresses[endpoint.0].clone();
                 tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
-                self.connection_errors.insert(address, format!("{OTHER_CLUSTER}, {cluster}"));
+                self.connection_errors.insert(address, MemberError::OtherCluster(cluster));
             }
             ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
                 tracing::debug!(lane, ?note);
@@ -533,7 +532,8 @@ impl Driver {
 
     /// Attaches the lanes that were waiting for a name lookup that has now finished.
     fn attach_resolved(&mut self) {
-        while let Some((name, waiting, mut found)) = self.resolver.next_result() {
+        while let Some((name, waiting, found)) = self.resolver.next_result() {
+            let mut found = found.map_err(MemberError::from);
             if let Ok(addresses) = &mut found {
                 // An unresponsive address uses up a whole attempt. Start at a random address, so that the attempts do
                 // not all fail at the same one.
@@ -546,7 +546,7 @@ impl Driver {
                     _ if self.lanes[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
                     Ok(_) if self.try_attach_existing(lane, endpoint) => {}
                     Ok(addresses) => self.open_connection(lane, endpoint, addresses.clone()),
-                    Err(error) => self.fail_to_attach(lane, endpoint, error),
+                    Err(error) => self.fail_to_attach(lane, endpoint, error.clone()),
                 }
             }
         }
@@ -569,7 +569,7 @@ impl Driver {
         let (mut untried, key) = (addresses.into_iter(), self.connections.next_key());
         let stream = match self.connect(key, &self.lanes[lane].addresses[endpoint.0], &mut untried) {
             Ok(stream) => stream,
-            Err(error) => return self.fail_to_attach(lane, endpoint, &error),
+            Err(error) => return self.fail_to_attach(lane, endpoint, error.into()),
         };
         let Lane { addresses, connection_keys, .. } = &mut self.lanes[lane];
         connection_keys[endpoint.0] = Some(key);
@@ -605,8 +605,8 @@ impl Driver {
         Err(error)
     }
 
-    fn fail_to_attach(&mut self, lane: usize, endpoint: EndpointId, error: &io::Error) {
-        self.connection_errors.insert(self.lanes[lane].addresses[endpoint.0].clone(), error.to_string());
+    fn fail_to_attach(&mut self, lane: usize, endpoint: EndpointId, error: MemberError) {
+        self.connection_errors.insert(self.lanes[lane].addresses[endpoint.0].clone(), error);
         self.inputs.push(lane, ClientInput::Disconnected { endpoint });
     }
 
@@ -639,7 +639,7 @@ impl Driver {
                     match login::login_request(self.credentials.as_ref(), self.tls.is_some(), peer) {
                         Ok(Some(login)) => match self.encoder.encode_for_one(&login) {
                             Ok(frame) => connection.stream.push(frame),
-                            Err(error) => return self.try_next_address(key, direct::frame_io_error(error)),
+                            Err(error) => return self.try_next_address(key, MemberError::Frame(error)),
                         },
                         Ok(None) => {}
                         Err(error) => return self.try_next_address(key, error),
@@ -690,12 +690,12 @@ impl Driver {
                 self.ready_connections.push(key);
             }
             Ok(()) => {}
-            Err(cause) => self.on_disconnect(key, &cause),
+            Err(cause) => self.on_disconnect(key, cause.into()),
         }
     }
 
     /// After a failed attempt, connects to the next address that the host name resolved to.
-    fn try_next_address(&mut self, key: u64, error: io::Error) {
+    fn try_next_address(&mut self, key: u64, error: impl Into<MemberError>) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let (mut untried, name) = (std::mem::take(&mut connection.untried_addresses), connection.address.clone());
         match self.connect(key, &name, &mut untried) {
@@ -703,7 +703,7 @@ impl Driver {
                 let connection = self.connections.get_mut(key).expect("the connection was just looked up");
                 (connection.stream, connection.untried_addresses) = (stream, untried);
             }
-            Err(_) => self.on_disconnect(key, &StreamError::Pipe(PipeError::Io(error))),
+            Err(_) => self.on_disconnect(key, error.into()),
         }
     }
 
@@ -718,7 +718,7 @@ impl Driver {
                 let Some(connection) = self.connections.get_mut(*key) else { continue };
                 connection.has_unsent = false;
                 if let Err(cause) = connection.stream.flush(self.io_batch.sent(slot)) {
-                    self.on_disconnect(*key, &cause);
+                    self.on_disconnect(*key, cause.into());
                 }
             }
         }
@@ -736,14 +736,9 @@ impl Driver {
         Some(connection)
     }
 
-    fn on_disconnect(&mut self, key: u64, cause: &StreamError) {
+    fn on_disconnect(&mut self, key: u64, error: MemberError) {
         let Some(connection) = self.drop_connection(key) else { return };
-        tracing::debug!(address = connection.address, lost = %cause, "disconnected");
-        let error = match cause {
-            StreamError::Frame(error) => decode_error(*error).to_string(),
-            StreamError::Pipe(PipeError::Tls(why)) => format!("{TLS_FAILED}: {why}"),
-            StreamError::Pipe(error) => error.to_string(),
-        };
+        tracing::debug!(address = connection.address, lost = %error, "disconnected");
         self.connection_errors.insert(connection.address, error);
     }
 }

@@ -125,10 +125,9 @@ impl EventLoop {
     /// without taking effect, no member refused it, and some connection has failed.
     fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
         if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
-            let errors = self.driver.connection_errors().map(|(address, error)| format!("{address}: {error}"));
-            let errors: Vec<String> = errors.collect();
-            if !errors.is_empty() {
-                return Err(StoreError::Unreachable(errors.join("; ")));
+            let errors = self.driver.connection_errors();
+            if !errors.0.is_empty() {
+                return Err(StoreError::Unreachable(errors));
             }
         }
         Ok(outcome)

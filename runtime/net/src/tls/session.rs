@@ -5,8 +5,9 @@ use super::{
     certificate::Certificate,
     verify::{self, Side},
 };
+use crate::tls_error::TlsError;
 use rustls::{
-    Connection,
+    AlertDescription, Connection, Error,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::ClientCertVerifier,
 };
@@ -136,16 +137,14 @@ impl Session {
 
     /// Decrypts received bytes, and passes the plaintext to `consume`. After an error, [`Session::take_output`]
     /// returns a TLS alert for the other side.
-    pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
+    pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), TlsError> {
         self.has_received_data = true;
         while !bytes.is_empty() {
             // `rustls` reads nothing after the other side has closed the session.
-            if self.connection.read_tls(&mut bytes).map_err(|error| error.to_string())? == 0 {
+            if self.connection.read_tls(&mut bytes).map_err(|error| TlsError::Other(error.to_string()))? == 0 {
                 return Ok(());
             }
-            self.connection
-                .process_new_packets()
-                .map_err(|error| self.failure.insert(verify::explain(&error, self.side)).clone())?;
+            self.connection.process_new_packets().map_err(|error| self.record_failure(&error))?;
             if let Some(Check { expires: expires @ None, .. }) = &mut self.last_check
                 && !self.connection.is_handshaking()
             {
@@ -159,6 +158,17 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    fn record_failure(&mut self, error: &Error) -> TlsError {
+        let error = match (error, self.side) {
+            (Error::AlertReceived(AlertDescription::CertificateRequired), Side::Client) => {
+                TlsError::CertificateRequired
+            }
+            _ => TlsError::Other(verify::explain(error, self.side)),
+        };
+        self.failure = Some(error.to_string());
+        error
     }
 
     /// Queues plaintext for [`Session::take_output`].

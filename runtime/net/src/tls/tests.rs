@@ -71,7 +71,7 @@ impl Fixture {
         while client.wants_write() {
             let mut sent = Vec::new();
             client.write_tls(&mut sent).unwrap();
-            session.receive(&sent, |plain| arrived.extend_from_slice(plain))?;
+            session.receive(&sent, |plain| arrived.extend_from_slice(plain)).map_err(|error| error.to_string())?;
             let answer = session.take_output();
             let mut unread = &answer[..];
             while !unread.is_empty() {

@@ -241,7 +241,6 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             "it does not speak TLS".to_owned()
         }
         Error::AlertReceived(alert) if side == Side::Client => match alert {
-            AlertDescription::CertificateRequired => "it requires a client certificate".to_owned(),
             AlertDescription::NoApplicationProtocol => "it is not a client port of Ios".to_owned(),
             _ => format!("it refuses this client's certificate with the alert {alert:?}; its log says why"),
         },
