@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn lost_repeated_and_reordered_changes_are_found() {
-        let change = |revision, key: &str| Change { revision: Revision(revision), key: key.into(), value: None };
+        let change =
+            |revision, key: &str| Change { revision: Revision(revision), key: key.into(), value: None, previous: None };
         let good = vec![change(2, "a"), change(3, "b"), change(3, "c"), change(4, "end")];
         let write_once_keys = ["b".to_owned(), "c".to_owned()];
         assert_eq!(compare(&[good.clone(), good.clone()], &write_once_keys), Ok(()));

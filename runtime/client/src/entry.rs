@@ -1,7 +1,7 @@
 //! The result types for keys and leases. They own their bytes.
 
 use iosdb_core::{LeaseId, Revision};
-use iosdb_store::{Found, Pair};
+use iosdb_store::{Event, Found, Metadata, Pair};
 use std::{borrow::Cow, time::Duration};
 
 /// A value with the metadata of its key.
@@ -28,6 +28,29 @@ pub struct Change {
     pub key: Vec<u8>,
     /// The new value; `None` if the key was deleted.
     pub value: Option<Value>,
+    /// The value before the change. `None` if it was not asked for, if the key did not exist, or if compaction has
+    /// removed that value.
+    pub previous: Option<Value>,
+}
+
+impl Change {
+    pub(crate) fn of(Event { revision, pair, deleted, previous }: Event<'_>) -> Self {
+        let value = (!deleted).then(|| Value::from_pair(pair));
+        Self { revision, key: pair.key.to_vec(), value, previous: previous.map(Value::from_pair) }
+    }
+}
+
+/// The part of a range that one request has read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Page {
+    /// The revision at which all pages are read.
+    pub revision: Revision,
+    /// With `Part::Keys` the values have no bytes, and with `Part::Count` there are no entries.
+    pub entries: Vec<Entry>,
+    /// The number of keys that this page covers.
+    pub count: u64,
+    /// The key at which the range continues. On the last page, it is set only if the limit has cut the range short.
+    pub next: Option<Vec<u8>>,
 }
 
 /// What the cluster knows about a lease.
@@ -57,6 +80,10 @@ impl Value {
     /// The value as text. Bytes that are not UTF-8 become replacement characters.
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.bytes)
+    }
+
+    pub fn metadata(&self) -> Metadata {
+        Metadata { created: self.created, modified: self.modified, version: self.version, lease: self.lease }
     }
 
     pub(crate) fn from_pair(pair: Pair<'_>) -> Self {

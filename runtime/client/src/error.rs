@@ -15,6 +15,10 @@ pub enum StoreError {
     /// No member answered in time.
     #[error("not done: no member answered in time; {0}")]
     Unreachable(MemberErrors),
+    /// No member has ever answered, and every address fails [permanently](crate::MemberError::is_permanent). The call
+    /// has not waited for its timeout.
+    #[error("not done: {0}")]
+    Misconfigured(MemberErrors),
     /// The store refused the request, for example because its lease has expired.
     #[error("not done: {0}")]
     Refused(ExecutionError),
@@ -63,6 +67,7 @@ impl StoreError {
         match self {
             Self::NotDone(_)
             | Self::Unreachable(_)
+            | Self::Misconfigured(_)
             | Self::Refused(_)
             | Self::Invalid(_)
             | Self::NotObtained(_)

@@ -2,9 +2,11 @@
 
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
-use crate::entry::{Change, Value};
+use crate::entry::Change;
+use iosdb_core::{Revision, Span, UnixTime};
 use iosdb_store::{self as store, StampedEvent};
 use std::{
+    fmt,
     net::IpAddr,
     time::{Duration, SystemTime},
 };
@@ -13,12 +15,26 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastChange {
     pub change: Change,
-    /// The value before the change. `None` if the key did not exist, or if compaction has removed that value.
-    pub previous: Option<Value>,
     /// The time of the change, by the leader's clock. `None` if the change was made before the cluster was upgraded
     /// to level 4, the first format level that records times.
     pub time: Option<SystemTime>,
     pub author: Author,
+    /// The full length of the value, even if the query's `value_bytes` has cut it short.
+    pub value_len: u32,
+    /// Whether the change is older than the history, and is known only as the last write of its key.
+    pub is_compacted: bool,
+}
+
+/// The changes that one request has read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HistoryPage {
+    pub changes: Vec<PastChange>,
+    /// The highest revision that the query covers. Changes made after the first page was read are left out.
+    pub last: Revision,
+    /// The history before this revision is compacted.
+    pub oldest: Revision,
+    /// Whether more changes may follow. On the last page, this means that the query's limit is reached.
+    pub more: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,11 +51,16 @@ pub enum Author {
 }
 
 impl PastChange {
-    pub(crate) fn of(StampedEvent { event, stamp, .. }: StampedEvent<'_>) -> Self {
-        let value = (!event.deleted).then(|| Value::from_pair(event.pair));
+    /// The time as a type that prints as a date.
+    pub fn unix_time(&self) -> Option<UnixTime> {
+        self.time.map(unix_time)
+    }
+
+    pub(crate) fn of(StampedEvent { event, stamp, value_len, is_compacted, .. }: StampedEvent<'_>) -> Self {
         Self {
-            change: Change { revision: event.revision, key: event.pair.key.to_vec(), value },
-            previous: event.previous.map(Value::from_pair),
+            change: Change::of(event),
+            value_len,
+            is_compacted,
             time: SystemTime::UNIX_EPOCH
                 .checked_add(Duration::from_millis(stamp.time.0))
                 .filter(|_| stamp.time.is_known()),
@@ -52,4 +73,21 @@ impl PastChange {
             },
         }
     }
+}
+
+impl fmt::Display for Author {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let borrowed = match self {
+            Self::Unknown => store::Author::Unknown,
+            Self::LeaseExpiry => store::Author::LeaseExpiry,
+            Self::Client { user, address, program } => {
+                store::Author::Client { user: user.as_deref(), address: *address, program: program.as_deref() }
+            }
+        };
+        borrowed.fmt(f)
+    }
+}
+
+pub(crate) fn unix_time(time: SystemTime) -> UnixTime {
+    UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0)
 }

@@ -31,6 +31,7 @@
 //! The lower-level module [`driver`] is for benchmarks, and for clients of replicated services other than the store.
 
 mod addresses;
+mod answer;
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
 // The blocking store runs the futures of `asynchronous`, so that module is compiled even without the feature `tokio`.
@@ -48,24 +49,25 @@ mod operator;
 mod transaction;
 mod worker;
 
-pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range, Store, Watch};
+pub use answer::Answer;
+pub use blocking::{Election, HistoryPages, Leaders, Leadership, Lease, Lock, LockGuard, Pages, Range, Store, Watch};
 pub use driver::{allow_plaintext_passwords, set_default_credentials};
-pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
+pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
 pub use error::{Effect, StoreError};
-pub use history::{Author, PastChange};
+pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
-    message::Refusal,
+    message::{ReadMode, Refusal},
     rights::Denial,
 };
 #[cfg(feature = "tls")]
 pub use iosdb_net::tls::TlsFileError;
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use iosdb_store::{
-    BriefReply, ExecutionError, Relation,
+    BriefReply, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
     recipes::{Fence, Leader},
 };
 pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};
 pub use operator::{ChangeError, EditOutcome, Operator};
-pub use transaction::{Committed, Compare, Operation, OperationResult, Transaction};
+pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};

@@ -1,10 +1,12 @@
 //! Transactions and their results. Conditions and operations are encoded when they are constructed, so they borrow
 //! nothing.
 
-use crate::entry::{Entry, entries, entry};
+use crate::entry::{Entry, LeaseInfo, entries, entry};
+use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store as store;
 use iosdb_store::{Keys, List, OperationReply, Range, Relation, Target, encode_list};
+use std::time::Duration;
 
 /// A list of conditions and operations that is executed atomically by [`Store::commit`](crate::Store::commit).
 ///
@@ -110,7 +112,7 @@ impl From<store::Compare<'_>> for Compare {
     }
 }
 
-/// A read or a write within a [`Transaction`].
+/// A read or a write, for a [`Transaction`], or for [`Store::execute`](crate::Store::execute).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation(Vec<u8>);
 
@@ -171,6 +173,20 @@ impl From<Transaction> for Operation {
     }
 }
 
+impl From<Operation> for Bytes {
+    fn from(operation: Operation) -> Self {
+        operation.0.into()
+    }
+}
+
+/// The result of [`Store::execute`](crate::Store::execute).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Executed {
+    /// The revision of the operation's writes, or the current revision if it changed nothing.
+    pub revision: Revision,
+    pub result: OperationResult,
+}
+
 /// The result of a [`Transaction`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
@@ -190,16 +206,48 @@ pub enum OperationResult {
     Found(Vec<Entry>),
     /// The result of a put. `previous` is set only if the put asked for the previous entry. To ask for it, build the
     /// operation with the crate `iosdb-store`.
-    Written { previous: Option<Entry> },
+    Written {
+        previous: Option<Entry>,
+    },
     /// The result of a deletion: the number of deleted keys. `previous` is filled only if the deletion asked for the
     /// previous entries.
-    Deleted { count: u64, previous: Vec<Entry> },
+    Deleted {
+        count: u64,
+        previous: Vec<Entry>,
+    },
     /// The key's new value after an increment.
     Number(i64),
     /// The key that a sequential put has created.
     Created(Vec<u8>),
     /// The result of a nested transaction.
     Nested(Committed),
+    /// A new lease. Its `ttl` may be longer than the requested one.
+    Granted {
+        lease: LeaseId,
+        ttl: Duration,
+    },
+    Lease(LeaseInfo),
+    /// The operation has no result, as with a compaction or a revocation.
+    Done,
+}
+
+impl OperationResult {
+    pub(crate) fn from_reply(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
+        Some(match outcome {
+            OperationReply::Found(found) => Self::Found(entries(found).collect()),
+            OperationReply::Written { previous } => Self::Written { previous: previous.map(entry) },
+            OperationReply::Deleted(found) => Self::Deleted { count: found.count, previous: entries(found).collect() },
+            OperationReply::Number(sum) => Self::Number(*sum),
+            OperationReply::CreatedKey(key) => Self::Created(key.to_vec()),
+            &OperationReply::Granted { lease, ttl } => Self::Granted { lease, ttl: ttl.into() },
+            &OperationReply::Lease { ttl, left, keys, .. } => {
+                let keys = keys.items().map(Vec::from).collect();
+                Self::Lease(LeaseInfo { ttl: ttl.into(), remaining: left.into(), keys })
+            }
+            OperationReply::Done => Self::Done,
+            other => Self::Nested(Committed::from_reply(revision, other)?),
+        })
+    }
 }
 
 impl Committed {
@@ -219,19 +267,7 @@ impl Committed {
     /// Returns `None` if the outcome is not that of a transaction.
     pub(crate) fn from_reply(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
         let OperationReply::Branch { succeeded, outcomes } = outcome else { return None };
-        let to_result = |outcome: &OperationReply<'_>| {
-            Some(match outcome {
-                OperationReply::Found(found) => OperationResult::Found(entries(found).collect()),
-                OperationReply::Written { previous } => OperationResult::Written { previous: previous.map(entry) },
-                OperationReply::Deleted(found) => {
-                    OperationResult::Deleted { count: found.count, previous: entries(found).collect() }
-                }
-                OperationReply::Number(sum) => OperationResult::Number(*sum),
-                OperationReply::CreatedKey(key) => OperationResult::Created(key.to_vec()),
-                OperationReply::Done => OperationResult::Written { previous: None },
-                other => OperationResult::Nested(Self::from_reply(revision, other)?),
-            })
-        };
+        let to_result = |outcome| OperationResult::from_reply(revision, outcome);
         Some(Self { succeeded: *succeeded, revision, results: outcomes.iter().map(to_result).collect::<Option<_>>()? })
     }
 }

@@ -1,8 +1,14 @@
 //! Tests that need no cluster. They check that the crate has few dependencies, short examples, and helpful errors for
 //! beginners.
 
-use iosdb_client::{Effect, Store, StoreError};
-use std::{collections::BTreeSet, net::TcpListener, process::Command, time::Duration};
+use iosdb_client::{Effect, MemberError, Store, StoreError, WrongPort};
+use std::{
+    collections::BTreeSet,
+    io::{Read, Write},
+    net::TcpListener,
+    process::Command,
+    time::Duration,
+};
 
 /// Maximum number of crates in a program that uses this client and tokio's macros, including the program itself.
 const CRATES_MAX: usize = 45;
@@ -44,9 +50,15 @@ fn blocking_and_async_store_have_the_same_methods() {
         // `next` is left out, because the blocking types get it from `Iterator`.
         names.filter(|name| *name != "next").collect()
     }
-    let blocking = methods(&[include_str!("../src/blocking/store.rs"), include_str!("../src/blocking/locks.rs")]);
+    let blocking = methods(&[
+        include_str!("../src/blocking/store.rs"),
+        include_str!("../src/blocking/range.rs"),
+        include_str!("../src/blocking/locks.rs"),
+    ]);
     let asynchronous = methods(&[
         include_str!("../src/asynchronous/store.rs"),
+        include_str!("../src/asynchronous/range.rs"),
+        include_str!("../src/asynchronous/watch.rs"),
         include_str!("../src/asynchronous/locks.rs"),
         include_str!("../src/asynchronous/elections.rs"),
     ]);
@@ -73,4 +85,29 @@ fn timeout_error_includes_the_address_that_refuses_connections() {
     assert_eq!(error.effect(), Effect::NotDone);
     let error: Box<dyn std::error::Error + Send + Sync> = error.into();
     assert!(error.to_string().contains(&format!("{closed_port}: Connection refused")), "{error}");
+}
+
+#[test]
+fn wrong_port_fails_every_call_without_waiting_for_the_timeout() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = Store::new([listener.local_addr().unwrap()], Duration::from_secs(600)).unwrap();
+    for _ in 0..2 {
+        std::thread::scope(|scope| {
+            let put = scope.spawn(|| store.put("a", "1"));
+            let (mut socket, _) = listener.accept().unwrap();
+            assert!(socket.read(&mut [0; 1024]).unwrap() > 0);
+            socket.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+            let Err(StoreError::Misconfigured(errors)) = put.join().unwrap() else { panic!("another result") };
+            assert!(matches!(errors.0[..], [(_, MemberError::WrongPort(WrongPort::Http))]), "{errors}");
+        });
+    }
+}
+
+#[test]
+fn store_without_a_cluster_can_only_be_read() {
+    let store = Store::from_state(iosdb_store::Store::default());
+    assert_eq!(store.get("a").unwrap(), None);
+    for error in [store.put("a", "1").err(), store.watch("a").err(), store.lock("a").acquire().err()] {
+        assert!(matches!(error, Some(StoreError::Invalid(_))), "{error:?}");
+    }
 }

@@ -11,11 +11,11 @@ fn at(millis: u64) -> Time {
 fn put(revision: u64, created: u64, key: &str, value: &str) -> Change {
     let (created, modified) = (Revision(created), Revision(revision));
     let value = Value { bytes: value.into(), created, modified, version: 1, lease: LeaseId::NONE };
-    Change { revision: modified, key: key.into(), value: Some(value) }
+    Change { revision: modified, key: key.into(), value: Some(value), previous: None }
 }
 
 fn delete(revision: u64, key: &str) -> Change {
-    Change { revision: Revision(revision), key: key.into(), value: None }
+    Change { revision: Revision(revision), key: key.into(), value: None, previous: None }
 }
 
 fn watched(changes: Vec<Change>) -> WatchedChanges {

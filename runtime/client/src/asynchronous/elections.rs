@@ -46,7 +46,7 @@ impl Election {
         let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
         let order = Order { by: SortBy::Created, descending: false };
         let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
-        let leader = self.0.store.execute(Operation::Range(oldest), |_, outcome| match outcome {
+        let leader = self.0.store.call(Operation::Range(oldest), |_, outcome| match outcome {
             OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
             _ => None,
         });

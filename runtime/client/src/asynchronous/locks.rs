@@ -220,8 +220,8 @@ impl RunningRecipe {
     ) -> Result<Self, StoreError> {
         let (publisher, progress) = monitor(progress);
         let reporter = Reporter(publisher);
-        let id = store.worker.run_recipe(make, move |report| reporter.report(report))?;
-        Ok(Self { worker: store.worker.clone(), id, progress })
+        let id = store.worker()?.run_recipe(make, move |report| reporter.report(report))?;
+        Ok(Self { worker: store.worker()?.clone(), id, progress })
     }
 
     pub fn input(&self, input: RecipeInput) {

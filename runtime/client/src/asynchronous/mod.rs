@@ -36,10 +36,12 @@
 
 mod elections;
 mod locks;
+mod range;
 mod store;
 mod watch;
 
 pub use elections::{Election, Leaders, Leadership};
 pub use locks::{Lease, Lock, LockGuard};
-pub use store::{Range, Store};
+pub use range::{HistoryPages, Pages, Range};
+pub use store::Store;
 pub use watch::Watch;

@@ -2,25 +2,28 @@
 
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
-use super::{Election, Lease, Lock, Watch};
+use super::{Election, HistoryPages, Lease, Lock, Range, Watch};
 use crate::{
     Tls,
     addresses::parse_addresses,
-    entry::{Entry, LeaseInfo, Value, entries},
+    answer::Answer,
+    entry::{LeaseInfo, Value},
     error::StoreError,
-    history::PastChange,
-    transaction::{Committed, Compare, Transaction},
+    history::{PastChange, unix_time},
+    member_error::MemberErrors,
+    transaction::{self, Committed, Compare, Executed, OperationResult, Transaction},
     worker::Worker,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Span, UnixTime,
-    client::{self, ClientOptions},
+    LeaseId, Revision, Span,
+    client::{ClientOptions, ExecutionMode},
+    message::ReadMode,
+    service::{Access, Service},
 };
 use iosdb_store as store;
 use iosdb_store::{
-    ChangeQuery, ExecutionError, Found, Keys, List, Operation, OperationReply, Part, Reply, check, encode_list,
-    is_truncated, next_page,
+    ChangeQuery, ExecutionError, Keys, List, Operation, OperationReply, check, encode_list, is_truncated,
     recipes::{Recipe, Report, Target},
 };
 use std::{
@@ -28,13 +31,20 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
+/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable by default.
 ///
 /// The [module](super) explains what happens when a future is dropped.
 #[derive(Clone, Debug)]
 pub struct Store {
-    pub(super) worker: Arc<Worker>,
+    backend: Backend,
     pub(super) timeout: Span,
+    read_mode: ReadMode,
+}
+
+#[derive(Clone, Debug)]
+enum Backend {
+    Cluster(Arc<Worker>),
+    State(Arc<store::Store>),
 }
 
 impl Store {
@@ -63,18 +73,31 @@ impl Store {
         let tls = tls.into();
         let addresses = parse_addresses(addresses, tls.is_some()).map_err(StoreError::Invalid)?;
         options.check().map_err(|error| StoreError::Invalid(error.to_string()))?;
-        Ok(Self { worker: Arc::new(Worker::start(&addresses, options, tls)?), timeout: timeout.into() })
+        let backend = Backend::Cluster(Arc::new(Worker::start(&addresses, options, tls)?));
+        Ok(Self { backend, timeout: timeout.into(), read_mode: ReadMode::default() })
+    }
+
+    /// Creates a client that reads `state` instead of a cluster, such as the state in a backup. Writes, watches and
+    /// locks fail.
+    pub fn from_state(state: store::Store) -> Self {
+        Self { backend: Backend::State(Arc::new(state)), timeout: Span::ZERO, read_mode: ReadMode::default() }
     }
 
     /// Returns a clone that uses a different timeout for its requests.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { worker: self.worker.clone(), timeout: timeout.into() }
+        Self { timeout: timeout.into(), ..self.clone() }
+    }
+
+    /// Returns a clone that reads in another mode, for example without a quorum.
+    #[must_use]
+    pub fn with_read_mode(&self, read_mode: ReadMode) -> Self {
+        Self { read_mode, ..self.clone() }
     }
 
     /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
-        self.execute(Operation::get(key.as_ref()), |_, outcome| match outcome {
+        self.call(Operation::get(key.as_ref()), |_, outcome| match outcome {
             OperationReply::Found(found) => Some(found.first().map(Value::from_pair)),
             _ => None,
         })
@@ -94,8 +117,7 @@ impl Store {
         lease: LeaseId,
     ) -> Result<Revision, StoreError> {
         let put = Operation::put_with_lease(key.as_ref(), value.as_ref(), lease);
-        self.execute(put, |revision, outcome| matches!(outcome, OperationReply::Written { .. }).then_some(revision))
-            .await
+        self.call(put, |revision, outcome| matches!(outcome, OperationReply::Written { .. }).then_some(revision)).await
     }
 
     /// Writes a key if it does not exist. Returns whether the key was written.
@@ -117,12 +139,12 @@ impl Store {
 
     /// Deletes a key. Returns whether it existed.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, StoreError> {
-        Ok(self.execute(Operation::delete(key.as_ref()), deleted_count).await? > 0)
+        Ok(self.call(Operation::delete(key.as_ref()), deleted_count).await? > 0)
     }
 
     /// Adds `by` to the key's value, which must be a decimal number, and returns the sum. A missing key counts as 0.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
-        self.execute(Operation::Increment { key: key.as_ref(), by }, |_, outcome| match outcome {
+        self.call(Operation::Increment { key: key.as_ref(), by }, |_, outcome| match outcome {
             OperationReply::Number(sum) => Some(sum),
             _ => None,
         })
@@ -132,52 +154,77 @@ impl Store {
     /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if the data that it reads
     /// does not fit into one reply.
     pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
-        let request = Bytes::from(encode_list(&[transaction.operation()]));
-        let (revision, reply) = self.send(request.clone()).await?;
-        let outcome = decode(&reply)?;
-        if is_truncated(List::new(&request), std::slice::from_ref(&outcome)) {
-            return Err(StoreError::Refused(ExecutionError::TooLarge));
+        match self.execute(transaction.operation()).await?.result {
+            OperationResult::Nested(committed) => Ok(committed),
+            _ => Err(StoreError::UnexpectedReply),
         }
-        Committed::from_reply(revision, &outcome).ok_or(StoreError::UnexpectedReply)
+    }
+
+    /// Executes one operation, and returns its result with the revision. As in a transaction, the data that it reads
+    /// must fit into one reply.
+    pub async fn execute(&self, operation: impl Into<transaction::Operation>) -> Result<Executed, StoreError> {
+        let request = Bytes::from(operation.into());
+        complete_result(&request, &self.send(request.clone()).await?)
+    }
+
+    /// Executes operations concurrently, each as a request of its own. Returns their results in the same order.
+    pub async fn execute_all(&self, operations: Vec<transaction::Operation>) -> Vec<Result<Executed, StoreError>> {
+        let start = |request: Bytes| (self.start(request.clone()), request);
+        let calls: Vec<_> = operations.into_iter().map(Bytes::from).map(start).collect();
+        let mut results = Vec::new();
+        for (call, request) in calls {
+            results.push(async { complete_result(&request, &call?.await?) }.await);
+        }
+        results
+    }
+
+    /// Sends a request that the crate `iosdb-store` has encoded, such as a line of text commands or a step of an undo.
+    pub async fn send(&self, request: impl Into<Bytes>) -> Result<Answer, StoreError> {
+        self.start(request.into())?.await
+    }
+
+    /// Selects one key, the keys between two bounds, or all keys from one on.
+    pub fn select(&self, keys: Keys<'_>) -> Range {
+        Range::new(self.clone(), keys)
     }
 
     /// Selects the keys that begin with `prefix`, to read, count or delete them.
     pub fn range(&self, prefix: impl AsRef<[u8]>) -> Range {
-        let mut end = Vec::new();
-        let is_bounded = matches!(Keys::with_prefix(prefix.as_ref(), b"", &mut end), Keys::Between(..));
-        Range { end: is_bounded.then_some(end), ..self.between(prefix, "") }
+        self.select(Keys::with_prefix(prefix.as_ref(), b"", &mut Vec::new()))
     }
 
     /// Selects the keys from `first` up to, but not including, `end`.
     pub fn between(&self, first: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Range {
-        let (first, end) = (first.as_ref().to_vec(), Some(end.as_ref().to_vec()));
-        Range { store: self.clone(), first, end, at: Revision(0), limit: u32::MAX }
+        self.select(Keys::Between(first.as_ref(), end.as_ref()))
     }
 
     /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, call this
     /// first and then read the keys.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, StoreError> {
         let count = Operation::count(Keys::One(prefix.as_ref()));
-        let current = self.execute(count, |revision, _| Some(revision)).await?;
+        let current = self.call(count, |revision, _| Some(revision)).await?;
         self.watch_from(prefix, current.next())
     }
 
     /// Watches the keys that begin with `prefix`, starting with the changes made at `revision`.
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
-        let request = store::Watch::new(Keys::with_prefix(prefix.as_ref(), b"", &mut Vec::new())).to_bytes();
-        Watch::start(self.worker.clone(), request, revision)
+        self.range(prefix).watch_from(revision)
+    }
+
+    /// Reads past changes page by page.
+    pub fn changes<'k>(&self, query: ChangeQuery<'k>) -> HistoryPages<'k> {
+        HistoryPages { store: self.clone(), next: Some(query) }
     }
 
     /// The last `limit` changes of a key, newest first. A compaction does not remove the key's last write.
     pub async fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
-        self.read_history(ChangeQuery { limit, ..ChangeQuery::new(Keys::One(key.as_ref())) }).await
+        self.select(Keys::One(key.as_ref())).limit(limit).history().await
     }
 
     /// The revision that the store had at `time`. The request is refused with `TimeTooOld` if the history does not
     /// reach back so far.
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
-        let time = UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0);
-        self.execute(Operation::RevisionAt { time }, |_, outcome| match outcome {
+        self.call(Operation::RevisionAt { time: unix_time(time) }, |_, outcome| match outcome {
             OperationReply::Number(revision) => Some(Revision(revision.cast_unsigned())),
             _ => None,
         })
@@ -186,12 +233,12 @@ impl Store {
 
     /// Discards the history before a revision. That history can no longer be read or watched.
     pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
-        self.execute(Operation::Compact { revision }, expect_done).await
+        self.call(Operation::Compact { revision }, expect_done).await
     }
 
     /// Creates a lease that expires if it is not refreshed for `ttl`. The minimum `ttl` is 100 ms.
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
-        self.execute(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
+        self.call(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
             OperationReply::Granted { lease, .. } => Some(lease),
             _ => None,
         })
@@ -200,26 +247,51 @@ impl Store {
 
     /// Resets the time to live of a lease. Returns false if the lease has ended.
     pub async fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
-        let leases = encode_list(&[lease]);
-        self.execute(Operation::Refresh { leases: List::new(&leases) }, |_, outcome| match outcome {
-            OperationReply::Refreshed(ttls) => ttls.items().next().map(|ttl| ttl > Span::ZERO),
-            _ => None,
-        })
-        .await
+        Ok(self.refresh_all(&[lease]).await?[0].is_some())
+    }
+
+    /// Refreshes several leases with one request. Returns the time to live of each, or `None` if it has ended.
+    pub async fn refresh_all(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
+        let request = Bytes::from(encode_list(&[Operation::Refresh { leases: List::new(&encode_list(leases)) }]));
+        let mut answer = self.send(request.clone()).await?;
+        // A second refresh does no harm.
+        while answer.has_lost_results() {
+            answer = self.send(request.clone()).await?;
+        }
+        match answer.outcome()? {
+            OperationReply::Refreshed(ttls) if ttls.items().count() == leases.len() => {
+                Ok(ttls.items().map(|ttl| (ttl > Span::ZERO).then(|| ttl.into())).collect())
+            }
+            _ => Err(StoreError::UnexpectedReply),
+        }
     }
 
     /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
     pub async fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
-        Ok(none_if_lease_not_found(self.execute(Operation::Revoke { lease }, expect_done).await)?.is_some())
+        Ok(none_if_lease_not_found(self.call(Operation::Revoke { lease }, expect_done).await)?.is_some())
     }
 
     /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
     pub async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
-        let info = self.execute(Operation::ShowLease { lease, keys: true }, |_, outcome| {
-            let OperationReply::Lease { ttl, left, keys, .. } = outcome else { return None };
-            Some(LeaseInfo { ttl: ttl.into(), remaining: left.into(), keys: keys.items().map(Vec::from).collect() })
-        });
-        none_if_lease_not_found(info.await)
+        match none_if_lease_not_found(self.execute(Operation::ShowLease { lease, keys: true }).await)? {
+            Some(Executed { result: OperationResult::Lease(info), .. }) => Ok(Some(info)),
+            Some(_) => Err(StoreError::UnexpectedReply),
+            None => Ok(None),
+        }
+    }
+
+    /// The ids of all leases, in ascending order.
+    pub async fn leases(&self) -> Result<Vec<LeaseId>, StoreError> {
+        let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
+        while let Some(from) = next {
+            let answer = self.send(encode_list(&[Operation::Leases { from }])).await?;
+            let OperationReply::Leases { leases, more } = answer.outcome()? else {
+                return Err(StoreError::UnexpectedReply);
+            };
+            ids.extend(leases.items());
+            next = leases.items().last().filter(|_| more).and_then(|last| last.0.checked_add(1)).map(LeaseId);
+        }
+        Ok(ids)
     }
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
@@ -252,14 +324,19 @@ impl Store {
         make: impl FnOnce(u64) -> R,
         on_report: impl FnMut(Report) + Send + 'static,
     ) -> Result<(), StoreError> {
-        self.worker.run_recipe(make, on_report).map(drop)
+        self.worker()?.run_recipe(make, on_report).map(drop)
     }
 
     /// Whether a different cluster seems to answer at the addresses now, as after a restore. In that case, watches and
     /// locks wait forever for their original cluster. If this returns `true`, try a read. If the read fails, create a
     /// new `Store`.
     pub fn seems_replaced(&self) -> bool {
-        self.worker.seems_replaced()
+        self.worker().is_ok_and(|worker| worker.seems_replaced())
+    }
+
+    /// The addresses that had no connection when a call last failed. They often explain a timeout.
+    pub fn connection_errors(&self) -> MemberErrors {
+        self.worker().map(|worker| worker.connection_errors()).unwrap_or_default()
     }
 
     /// Finishes the requests of all clones, releases their locks and kept-alive leases, and ends the
@@ -268,122 +345,53 @@ impl Store {
     /// The same happens in the background once all clones, guards and watches are dropped, unless the process exits
     /// first.
     pub async fn close(self) {
-        self.worker.close(self.timeout).await;
+        if let Backend::Cluster(worker) = &self.backend {
+            worker.close(self.timeout).await;
+        }
     }
 
     /// Executes one operation. `convert` returns `None` for a reply that does not match the operation.
-    pub(super) async fn execute<T>(
+    pub(super) async fn call<T>(
         &self,
         operation: Operation<'_>,
         convert: impl FnOnce(Revision, OperationReply<'_>) -> Option<T>,
     ) -> Result<T, StoreError> {
-        let (revision, reply) = self.send(encode_list(&[operation]).into()).await?;
-        convert(revision, decode(&reply)?).ok_or(StoreError::UnexpectedReply)
+        let answer = self.send(encode_list(&[operation])).await?;
+        convert(answer.revision, answer.outcome()?).ok_or(StoreError::UnexpectedReply)
     }
 
-    async fn read_history(&self, query: ChangeQuery<'_>) -> Result<Vec<PastChange>, StoreError> {
-        let (mut changes, mut cursor) = (Vec::new(), None);
-        loop {
-            let limit = query.limit - changes.len() as u32;
-            let read = Operation::Changes(ChangeQuery { newest_first: true, cursor, limit, ..query });
-            let (_, reply) = self.send(encode_list(&[read]).into()).await?;
-            let OperationReply::Changes(page) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
-            changes.extend(page.changes.items().map(PastChange::of));
-            cursor = page.cursor;
-            if cursor.is_none() || changes.len() >= query.limit as usize {
-                return Ok(changes);
-            }
+    pub(super) fn worker(&self) -> Result<&Arc<Worker>, StoreError> {
+        match &self.backend {
+            Backend::Cluster(worker) => Ok(worker),
+            Backend::State(_) => Err(StoreError::Invalid("a store without a cluster can only be read".to_owned())),
         }
     }
 
-    async fn send(&self, request: Bytes) -> Result<(Revision, Bytes), StoreError> {
+    /// Sends a request at once. The future waits for its answer.
+    fn start(&self, request: Bytes) -> Result<impl Future<Output = Result<Answer, StoreError>>, StoreError> {
+        enum Started<F> {
+            Answered(Answer),
+            Sent(F),
+        }
         let access = check(&request).map_err(|error| StoreError::Invalid(error.to_string()))?;
-        match self.worker.call(access.into(), request, self.timeout).await? {
-            client::Outcome::Done { revision, reply } => Ok((revision, reply)),
-            client::Outcome::NotDone { why } => Err(StoreError::NotDone(why)),
-            client::Outcome::Unknown { why } => Err(StoreError::Unknown(why)),
-        }
+        let started = if let (Backend::State(state), Access::Read) = (&self.backend, access) {
+            let mut reply = Vec::new();
+            state.query(&request, &mut reply);
+            Started::Answered(Answer { revision: state.revision(), reply: reply.into() })
+        } else {
+            let mode = if access == Access::Read { ExecutionMode::Read(self.read_mode) } else { ExecutionMode::Write };
+            Started::Sent(self.worker()?.call(mode, request, self.timeout))
+        };
+        Ok(async {
+            match started {
+                Started::Answered(answer) => Ok(answer),
+                Started::Sent(call) => Answer::of(call.await?),
+            }
+        })
     }
 }
 
-/// A range of keys. A large result takes several requests, which all read the same revision.
-#[derive(Clone, Debug)]
-#[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
-pub struct Range {
-    store: Store,
-    first: Vec<u8>,
-    end: Option<Vec<u8>>,
-    /// Zero means the current revision.
-    at: Revision,
-    limit: u32,
-}
-
-impl Range {
-    /// Reads the keys as they were at this revision.
-    pub fn at(self, revision: Revision) -> Self {
-        Self { at: revision, ..self }
-    }
-
-    /// Reads or deletes only the first `limit` keys, in key order.
-    pub fn limit(self, limit: u32) -> Self {
-        Self { limit, ..self }
-    }
-
-    /// Reads keys and values, in the order of the keys.
-    pub async fn entries(self) -> Result<Vec<Entry>, StoreError> {
-        let mut all = Vec::new();
-        self.read_pages(Part::Entries, |found| all.extend(entries(found))).await?;
-        Ok(all)
-    }
-
-    /// Reads the keys, in order.
-    pub async fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
-        let mut keys = Vec::new();
-        self.read_pages(Part::Keys, |found| keys.extend(found.pairs.items().map(|pair| pair.key.to_vec()))).await?;
-        Ok(keys)
-    }
-
-    /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
-    /// [`Range::limit`] sets the maximum number of changes.
-    pub async fn history(self) -> Result<Vec<PastChange>, StoreError> {
-        let last = if self.at == Revision(0) { Revision(u64::MAX) } else { self.at };
-        self.store.read_history(ChangeQuery { last, limit: self.limit, ..ChangeQuery::new(self.bounds()) }).await
-    }
-
-    /// Counts the keys.
-    pub async fn count(self) -> Result<u64, StoreError> {
-        let mut count = 0;
-        self.read_pages(Part::Count, |found| count += found.count).await?;
-        Ok(count)
-    }
-
-    /// Deletes the keys atomically, and returns their number.
-    pub async fn delete(self) -> Result<u64, StoreError> {
-        if self.at != Revision(0) {
-            return Err(StoreError::Invalid("keys cannot be deleted at a past revision; leave out `at`".to_owned()));
-        }
-        let delete = Operation::Delete { keys: self.bounds(), limit: self.limit, previous: false };
-        self.store.execute(delete, deleted_count).await
-    }
-
-    fn bounds(&self) -> Keys<'_> {
-        self.end.as_ref().map_or(Keys::From(&self.first), |end| Keys::Between(&self.first, end))
-    }
-
-    async fn read_pages(&self, part: Part, mut on_page: impl FnMut(&Found<'_>)) -> Result<(), StoreError> {
-        let range = store::Range { at: self.at, limit: self.limit, part, ..store::Range::new(self.bounds()) };
-        let (mut next, mut first_revision) = (Some(Bytes::from(encode_list(&[Operation::Range(range)]))), None);
-        while let Some(request) = next {
-            let (revision, reply) = self.store.send(request.clone()).await?;
-            let OperationReply::Found(found) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
-            on_page(&found);
-            next = next_page(&request, *first_revision.get_or_insert(revision), &reply);
-        }
-        Ok(())
-    }
-}
-
-fn deleted_count(_: Revision, outcome: OperationReply<'_>) -> Option<u64> {
+pub(super) fn deleted_count(_: Revision, outcome: OperationReply<'_>) -> Option<u64> {
     let OperationReply::Deleted(found) = outcome else { return None };
     Some(found.count)
 }
@@ -399,12 +407,10 @@ fn none_if_lease_not_found<T>(result: Result<T, StoreError>) -> Result<Option<T>
     }
 }
 
-/// Decodes the reply to a request with one operation.
-fn decode(reply: &[u8]) -> Result<OperationReply<'_>, StoreError> {
-    match Reply::decode(reply) {
-        Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
-        Ok(Reply::Refused(problem)) => Err(StoreError::Refused(problem)),
-        Ok(Reply::Brief(brief)) => Err(StoreError::ReplyLost(brief)),
-        _ => Err(StoreError::UnexpectedReply),
+/// Decodes the answer to one operation. Fails if a range did not fit into the reply.
+fn complete_result(request: &[u8], answer: &Answer) -> Result<Executed, StoreError> {
+    if is_truncated(List::new(request), &answer.outcomes()?) {
+        return Err(StoreError::Refused(ExecutionError::TooLarge));
     }
+    answer.executed()
 }

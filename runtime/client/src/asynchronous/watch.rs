@@ -2,7 +2,7 @@
 
 use crate::{
     driver::WatchEvent,
-    entry::{Change, Value},
+    entry::Change,
     error::StoreError,
     monitor::Monitor,
     worker::{TaskId, Worker},
@@ -51,6 +51,12 @@ impl Watch {
         poll_fn(|context| self.poll_change(context)).await
     }
 
+    /// Waits for the next change, and returns it together with those that came in the same message. A batch ends with
+    /// the last change of a revision.
+    pub async fn next_batch(&mut self) -> Option<Result<Vec<Change>, StoreError>> {
+        Some(self.next().await?.map(|first| [first].into_iter().chain(self.changes.drain(..)).collect()))
+    }
+
     fn poll_change(&mut self, context: &Context<'_>) -> Poll<Option<Result<Change, StoreError>>> {
         if self.changes_since_yield == CHANGES_PER_YIELD {
             self.changes_since_yield = 0;
@@ -81,9 +87,7 @@ impl Watch {
         };
         self.worker.return_credit(self.id, payload.len());
         for event in List::<Event<'_>>::new(&payload) {
-            let Event { revision, pair, deleted, .. } = event.ok_or(StoreError::UnexpectedReply)?;
-            let value = (!deleted).then(|| Value::from_pair(pair));
-            self.changes.push_back(Change { revision, key: pair.key.to_vec(), value });
+            self.changes.push_back(Change::of(event.ok_or(StoreError::UnexpectedReply)?));
         }
         Ok(())
     }

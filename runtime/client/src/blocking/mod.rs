@@ -2,16 +2,19 @@
 //! both clients behave the same.
 
 mod locks;
+mod range;
 mod store;
 
 pub use locks::{Election, Leaders, Leadership, Lease, Lock, LockGuard};
-pub use store::{Range, Store, Watch};
+pub use range::{HistoryPages, Pages, Range, Watch};
+pub use store::Store;
 
 use std::{
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
     thread::{self, Thread},
+    time::Duration,
 };
 
 struct Unpark(Thread);
@@ -29,5 +32,18 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
             Poll::Ready(output) => return output,
             Poll::Pending => thread::park(),
         }
+    }
+}
+
+/// Like [`block_on`], but parks the thread only once, for at most `timeout`.
+fn park_once_for<T>(future: impl Future<Output = T>, timeout: Duration) -> Poll<T> {
+    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    let mut poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
+    match poll() {
+        Poll::Pending => {
+            thread::park_timeout(timeout);
+            poll()
+        }
+        ready => ready,
     }
 }

@@ -1,20 +1,27 @@
-//! The blocking store, with its ranges and watches.
+//! The blocking store.
 
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
-use super::{Election, Lease, Lock, block_on};
+use super::{Election, HistoryPages, Lease, Lock, Range, Watch, block_on};
 use crate::{
-    Tls, asynchronous,
-    entry::{Change, Entry, LeaseInfo, Value},
+    Tls,
+    answer::Answer,
+    asynchronous,
+    entry::{LeaseInfo, Value},
     error::StoreError,
     history::PastChange,
-    transaction::{Committed, Transaction},
+    member_error::MemberErrors,
+    transaction::{self, Committed, Executed, Transaction},
 };
-use iosdb_core::{LeaseId, Revision, client::ClientOptions};
-use iosdb_store::recipes::{Recipe, Report};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision, client::ClientOptions, message::ReadMode};
+use iosdb_store::{
+    self as store, ChangeQuery, Keys,
+    recipes::{Recipe, Report},
+};
 use std::time::{Duration, SystemTime};
 
-/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
+/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable by default.
 ///
 /// Each call blocks its thread until its own answer arrives. On tokio, use [`asynchronous::Store`].
 #[derive(Clone, Debug)]
@@ -46,10 +53,22 @@ impl Store {
         asynchronous::Store::with_tls(addresses, timeout, options, tls).map(Self)
     }
 
+    /// Creates a client that reads `state` instead of a cluster, such as the state in a backup. Writes, watches and
+    /// locks fail.
+    pub fn from_state(state: store::Store) -> Self {
+        Self(asynchronous::Store::from_state(state))
+    }
+
     /// Returns a clone that uses a different timeout for its requests.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self(self.0.with_timeout(timeout))
+    }
+
+    /// Returns a clone that reads in another mode, for example without a quorum.
+    #[must_use]
+    pub fn with_read_mode(&self, read_mode: ReadMode) -> Self {
+        Self(self.0.with_read_mode(read_mode))
     }
 
     /// Reads a key. Returns `None` if it does not exist.
@@ -103,6 +122,27 @@ impl Store {
         block_on(self.0.commit(transaction))
     }
 
+    /// Executes one operation, and returns its result with the revision. As in a transaction, the data that it reads
+    /// must fit into one reply.
+    pub fn execute(&self, operation: impl Into<transaction::Operation>) -> Result<Executed, StoreError> {
+        block_on(self.0.execute(operation))
+    }
+
+    /// Executes operations concurrently, each as a request of its own. Returns their results in the same order.
+    pub fn execute_all(&self, operations: Vec<transaction::Operation>) -> Vec<Result<Executed, StoreError>> {
+        block_on(self.0.execute_all(operations))
+    }
+
+    /// Sends a request that the crate `iosdb-store` has encoded, such as a line of text commands or a step of an undo.
+    pub fn send(&self, request: impl Into<Bytes>) -> Result<Answer, StoreError> {
+        block_on(self.0.send(request))
+    }
+
+    /// Selects one key, the keys between two bounds, or all keys from one on.
+    pub fn select(&self, keys: Keys<'_>) -> Range {
+        Range(self.0.select(keys))
+    }
+
     /// Selects the keys that begin with `prefix`, to read, count or delete them.
     pub fn range(&self, prefix: impl AsRef<[u8]>) -> Range {
         Range(self.0.range(prefix))
@@ -122,6 +162,11 @@ impl Store {
     /// Watches the keys that begin with `prefix`, starting with the changes of this revision.
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
         self.0.watch_from(prefix, revision).map(Watch)
+    }
+
+    /// Reads past changes page by page.
+    pub fn changes<'k>(&self, query: ChangeQuery<'k>) -> HistoryPages<'k> {
+        HistoryPages(self.0.changes(query))
     }
 
     /// The last `limit` changes of a key, newest first. The key's last write is available even after a compaction.
@@ -150,6 +195,11 @@ impl Store {
         block_on(self.0.refresh(lease))
     }
 
+    /// Refreshes several leases with one request. Returns the time to live of each, or `None` if it has ended.
+    pub fn refresh_all(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
+        block_on(self.0.refresh_all(leases))
+    }
+
     /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
     pub fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
         block_on(self.0.revoke(lease))
@@ -158,6 +208,11 @@ impl Store {
     /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
     pub fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
         block_on(self.0.lease(lease))
+    }
+
+    /// The ids of all leases, in ascending order.
+    pub fn leases(&self) -> Result<Vec<LeaseId>, StoreError> {
+        block_on(self.0.leases())
     }
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
@@ -198,6 +253,11 @@ impl Store {
         self.0.seems_replaced()
     }
 
+    /// The addresses that had no connection when a call last failed. They often explain a timeout.
+    pub fn connection_errors(&self) -> MemberErrors {
+        self.0.connection_errors()
+    }
+
     /// Finishes the requests of all clones, releases their locks and kept-alive leases, and ends the
     /// session. This takes at most the store's timeout. Later calls fail.
     ///
@@ -205,65 +265,5 @@ impl Store {
     /// first.
     pub fn close(self) {
         block_on(self.0.close());
-    }
-}
-
-/// A range of keys. A large result takes several requests, which all read the same revision.
-#[derive(Clone, Debug)]
-#[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
-pub struct Range(asynchronous::Range);
-
-impl Range {
-    /// Reads the keys as they were at this revision.
-    pub fn at(self, revision: Revision) -> Self {
-        Self(self.0.at(revision))
-    }
-
-    /// Reads or deletes only the first `limit` keys, in key order.
-    pub fn limit(self, limit: u32) -> Self {
-        Self(self.0.limit(limit))
-    }
-
-    /// Reads keys and values, in the order of the keys.
-    pub fn entries(self) -> Result<Vec<Entry>, StoreError> {
-        block_on(self.0.entries())
-    }
-
-    /// Reads the keys, in order.
-    pub fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
-        block_on(self.0.keys())
-    }
-
-    /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
-    /// [`Range::limit`] sets the maximum number of changes.
-    pub fn history(self) -> Result<Vec<PastChange>, StoreError> {
-        block_on(self.0.history())
-    }
-
-    /// Counts the keys.
-    pub fn count(self) -> Result<u64, StoreError> {
-        block_on(self.0.count())
-    }
-
-    /// Deletes the keys atomically, and returns their number.
-    pub fn delete(self) -> Result<u64, StoreError> {
-        block_on(self.0.delete())
-    }
-}
-
-/// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
-/// `next` waits for the next change. Dropping the iterator ends the watch.
-///
-/// The cluster sends at most 1 MiB ahead of the reader, unless the changes of a single revision are larger than that.
-/// The iterator ends after an error. An error means that the store was closed, or that a compaction has discarded the
-/// next change. In the second case, start a new watch and read the keys again.
-#[derive(Debug)]
-pub struct Watch(asynchronous::Watch);
-
-impl Iterator for Watch {
-    type Item = Result<Change, StoreError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
     }
 }

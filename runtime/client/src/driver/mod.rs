@@ -39,7 +39,7 @@ use crate::{
 use bytes::Bytes;
 use inputs::Inputs;
 use iosdb_core::{
-    ClusterId, Credentials, Revision, Span, Time,
+    ClusterId, Revision, Span, Time,
     client::{
         Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
@@ -158,8 +158,7 @@ pub struct Driver {
     group_count: usize,
     next_operation: u64,
     next_lane: usize,
-    in_flight_max: usize,
-    credentials: Option<Credentials>,
+    client_options: ClientOptions,
     inputs: Inputs,
     encoder: Encoder,
     /// `lane_inputs` and `out` are empty between steps. They are kept so that their memory can be reused.
@@ -178,6 +177,8 @@ pub struct Driver {
     /// The addresses that were passed to [`Driver::new`].
     initial_addresses: Vec<String>,
     tls: Option<Tls>,
+    /// Whether any member has ever sent a response.
+    has_response: bool,
 }
 
 /// One session: a client state machine from `core/`, and the connections that it uses.
@@ -208,11 +209,7 @@ impl Driver {
         if client_options.program.is_empty() {
             client_options.program = program_name();
         }
-        let lane = |_| {
-            let client = Client::new(addresses.to_owned(), client_options.clone(), random()? as u64, now);
-            let (addresses, connection_keys) = (addresses.to_owned(), vec![None; addresses.len()]);
-            Ok(Lane { client, addresses, connection_keys, pending_operations: 0, is_closed: false })
-        };
+        let lane = |_| Lane::new(addresses, &client_options, now);
         let lanes: Vec<Lane> = (0..options.sessions).map(lane).collect::<io::Result<_>>()?;
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
@@ -234,8 +231,7 @@ impl Driver {
             group_count: options.connections,
             next_operation: 0,
             next_lane: 0,
-            in_flight_max: options.client.in_flight_max,
-            credentials: options.client.credentials,
+            client_options,
             inputs: Inputs::new(options.sessions),
             encoder: Encoder::default(),
             lane_inputs: Vec::new(),
@@ -249,6 +245,7 @@ impl Driver {
             connection_errors: BTreeMap::new(),
             initial_addresses: addresses.to_owned(),
             tls: None,
+            has_response: false,
         })
     }
 
@@ -391,6 +388,26 @@ impl Driver {
             && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
     }
 
+    /// Whether no member has ever answered, and every address fails permanently. Without an answer there is no
+    /// session, so no write has been sent.
+    pub(crate) fn is_misconfigured(&self) -> bool {
+        let fails = |address| self.connection_errors.get(address).is_some_and(MemberError::is_permanent);
+        !self.has_response && self.initial_addresses.iter().all(fails)
+    }
+
+    /// Forgets all operations, watches and errors of a [misconfigured](Self::is_misconfigured) driver.
+    pub(crate) fn start_over(&mut self) -> io::Result<()> {
+        assert!(!self.has_response, "a write may be in progress");
+        for lane in 0..self.lanes.len() {
+            (0..self.lanes[lane].addresses.len()).for_each(|endpoint| self.detach(lane, EndpointId(endpoint)));
+            self.lanes[lane] = Lane::new(&self.initial_addresses, &self.client_options, self.clock.now())?;
+        }
+        self.inputs = Inputs::new(self.lanes.len());
+        self.attempt_counts.clear();
+        self.connection_errors.clear();
+        Ok(())
+    }
+
     /// Number of connections that exist or are being established.
     pub fn connections(&self) -> usize {
         self.connections.len()
@@ -401,7 +418,7 @@ impl Driver {
     fn pick_lane(&mut self) -> usize {
         let count = self.lanes.len();
         let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
-        let with_room = lanes.find(|lane| self.lanes[*lane].pending_operations < self.in_flight_max);
+        let with_room = lanes.find(|lane| self.lanes[*lane].pending_operations < self.client_options.in_flight_max);
         let lane = with_room.unwrap_or(self.next_lane);
         self.next_lane = if lane + 1 < count { lane + 1 } else { 0 };
         lane
@@ -636,7 +653,7 @@ impl Driver {
                         return self.try_next_address(key, error);
                     }
                     let peer = connection.stream.socket().peer_addr();
-                    match login::login_request(self.credentials.as_ref(), self.tls.is_some(), peer) {
+                    match login::login_request(self.client_options.credentials.as_ref(), self.tls.is_some(), peer) {
                         Ok(Some(login)) => match self.encoder.encode_for_one(&login) {
                             Ok(frame) => connection.stream.push(frame),
                             Err(error) => return self.try_next_address(key, MemberError::Frame(error)),
@@ -658,6 +675,7 @@ impl Driver {
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let mut is_login_rejected = false;
         let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
+            self.has_response = true;
             is_login_rejected |=
                 matches!(response, ClientResponse::Refused { refusal: Refusal::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
@@ -744,6 +762,12 @@ impl Driver {
 }
 
 impl Lane {
+    fn new(addresses: &[String], options: &ClientOptions, now: Time) -> io::Result<Self> {
+        let client = Client::new(addresses.to_owned(), options.clone(), random()? as u64, now);
+        let (addresses, connection_keys) = (addresses.to_owned(), vec![None; addresses.len()]);
+        Ok(Self { client, addresses, connection_keys, pending_operations: 0, is_closed: false })
+    }
+
     fn learn_address(&mut self, endpoint: EndpointId, address: String) {
         tracing::debug!(%endpoint, address, "learned the address of a member");
         if endpoint.0 == self.addresses.len() {

@@ -11,6 +11,7 @@ use crate::{
     Tls,
     driver::{Driver, WatchEvent},
     error::StoreError,
+    member_error::MemberErrors,
     monitor::{Monitor, Publisher, monitor},
 };
 use bytes::Bytes;
@@ -68,6 +69,8 @@ struct Queue {
     is_notified: bool,
     /// The thread's event loop has ended.
     has_stopped: bool,
+    /// The failed connections at the time when a call last failed.
+    connection_errors: MemberErrors,
 }
 
 type CallResult = Result<Outcome, StoreError>;
@@ -103,15 +106,25 @@ impl Worker {
         Ok(Self { shared, thread, next_id: 0.into() })
     }
 
-    /// Executes a request within `timeout`.
-    pub async fn call(&self, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) -> CallResult {
+    /// Executes a request within `timeout`. It is queued at once, even before the future is polled.
+    pub fn call(
+        &self,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+        timeout: Span,
+    ) -> impl Future<Output = CallResult> {
         let deadline = Clock::default().now() + timeout;
         // The refresh of a lease must not wait behind other calls.
         let key = (if is_refresh(&payload) { Time::ZERO } else { deadline }, self.next_id());
         let (result, monitor) = monitor(None);
-        self.start_task(|queue| drop(queue.calls.insert(key, Call { execution_mode, payload, deadline, result })))?;
-        let _queued = QueuedCall { shared: &self.shared, key };
-        monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
+        let call = Call { execution_mode, payload, deadline, result };
+        let queued = self
+            .start_task(|queue| drop(queue.calls.insert(key, call)))
+            .map(|()| QueuedCall { shared: &self.shared, key });
+        async move {
+            let _queued = queued?;
+            monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
+        }
     }
 
     /// Starts a watch. The watch pauses after [`ClientOptions::watch_credit`] bytes of events, until
@@ -150,6 +163,10 @@ impl Worker {
     /// Whether the cluster seems to have been replaced: [`Driver::seems_replaced`], as of the thread's last iteration.
     pub fn seems_replaced(&self) -> bool {
         self.shared.seems_replaced.load(Ordering::Relaxed)
+    }
+
+    pub fn connection_errors(&self) -> MemberErrors {
+        self.shared.queue().connection_errors.clone()
     }
 
     /// Finishes all calls, releases the recipes' locks and leases, and ends the session. Takes at most `timeout`.

@@ -55,7 +55,21 @@ impl EventLoop {
             self.driver.turn([close_deadline, queue_deadline, self.recipes.deadline()].into_iter().flatten().min())?;
             self.shared.seems_replaced.store(self.driver.seems_replaced(), Ordering::Relaxed);
             self.deliver();
+            // Watches and recipes have no deadline, so they keep trying.
+            if self.driver.is_misconfigured() && self.watches.is_empty() && self.recipes.are_finished() {
+                self.fail_calls()?;
+            }
         }
+    }
+
+    /// Fails the calls of a misconfigured driver, and makes sure that they are never sent.
+    fn fail_calls(&mut self) -> io::Result<()> {
+        let errors = self.driver.connection_errors();
+        self.driver.start_over()?;
+        for call in std::mem::take(&mut self.calls).into_values() {
+            call.update(|result| *result = Some(Err(StoreError::Misconfigured(errors.clone()))));
+        }
+        Ok(())
     }
 
     /// Takes all commands, and as many calls as the driver has room for. Returns the deadline for closing, and the
@@ -124,6 +138,9 @@ impl EventLoop {
     /// Converts an outcome to the result of a call. The result is [`StoreError::Unreachable`] if the call timed out
     /// without taking effect, no member refused it, and some connection has failed.
     fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
+        if !matches!(outcome, Outcome::Done { .. }) {
+            self.shared.queue().connection_errors = self.driver.connection_errors();
+        }
         if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
             let errors = self.driver.connection_errors();
             if !errors.0.is_empty() {
