@@ -7,21 +7,15 @@ use crate::{
     login,
     options::Global,
 };
-use bytes::Bytes;
-use iosdb_client::{
-    MemberError, MemberErrors,
-    driver::{Driver, ask},
-};
+use iosdb_client::{LeaseId, MemberError, MemberErrors, Store, driver::ask};
 use iosdb_core::{
-    Revision, Span,
-    client::{ClientOptions, ExecutionMode, OperationId, Outcome, WhyNotDone},
-    message::{Body, ClientRequest, ReadMode},
-    service::{Access, Service},
+    Span,
+    client::ClientOptions,
+    message::{Body, ClientRequest},
 };
 use iosdb_net::names;
-use iosdb_store::{ProgramName, Store};
+use iosdb_store::ProgramName;
 use std::{
-    collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr, TcpStream},
     time::Duration,
 };
@@ -126,12 +120,8 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
 
 /// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
-    check_ports_within(endpoints, PROBE_TIMEOUT)
-}
-
-fn check_ports_within(endpoints: &[String], timeout: Span) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &String| {
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), timeout);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
         let error = MemberError::from(answer.err()?);
         error.is_permanent().then(|| (endpoint.clone(), error))
     };
@@ -145,132 +135,47 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
     names::resolve(text).map_err(|error| invalid(error.to_string()))
 }
 
-fn new_driver(endpoints: &[String], options: ClientOptions) -> Result<Driver, CommandError> {
-    let driver = Driver::new(endpoints, options.into());
-    Ok(driver.map_err(|error| CommandError::system("create a client", error))?.with_tls(tls()))
+/// A client of the cluster given on the command line, with its read mode and timeout. It connects with the first
+/// request.
+pub fn open(global: &Global) -> Result<Store, CommandError> {
+    let store = Store::with_tls(endpoints(global)?, global.timeout.into(), client_options(), tls())?;
+    Ok(store.with_read_mode(global.read.unwrap_or_default()))
 }
 
-/// A client that uses the read mode and the timeout given on the command line.
-pub struct Connection {
-    pub client: Driver,
-    options: ClientOptions,
-    read_mode: ReadMode,
-    timeout: Span,
-    endpoints: Vec<String>,
-    /// True once an endpoint has answered, or [`check_ports`] has passed.
-    are_ports_checked: bool,
-    /// A store loaded from a backup. If it is set, reads are answered from this store, and the cluster is not asked.
-    store: Option<Box<Store>>,
+/// Runs `body` with a new client, and then ends its session.
+pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, CommandError>) -> Result<T, CommandError> {
+    let store = open(global)?;
+    let result = body(&store).map_err(|error| explain_timeout(&store, error));
+    store.with_timeout(CLOSE_TIMEOUT.into()).close();
+    result
 }
 
-pub struct Answer {
-    /// For a read, the revision that it saw. For a write, the revision that it created.
-    pub revision: Revision,
-    pub reply: Bytes,
+/// Fails if a different cluster now answers at the client's addresses. Without this check, the client would wait
+/// forever for the original cluster.
+pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
+    // Any key will do: the read only tests whether the original cluster still answers at another address.
+    match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
+        Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
+        _ => Ok(()),
+    }
 }
 
-impl Connection {
-    /// A client of the cluster given on the command line. It connects with the first request.
-    pub fn open(global: &Global) -> Result<Self, CommandError> {
-        let endpoints = endpoints(global)?;
-        let client = new_driver(&endpoints, client_options())?;
-        Ok(Self {
-            client,
-            options: client_options(),
-            read_mode: global.read.unwrap_or_default(),
-            timeout: global.timeout,
-            endpoints,
-            are_ports_checked: false,
-            store: None,
-        })
-    }
+/// Grants the lease that a following write will use. A failure is reported as "the write was not done".
+pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
+    store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
+}
 
-    /// A client that reads from `store`, which was loaded from a backup, and not from the cluster.
-    pub fn to_store(global: &Global, store: Store) -> Result<Self, CommandError> {
-        Ok(Self { store: Some(Box::new(store)), ..Self::open(global)? })
+/// Appends the failed connections of `store` to the message of a timeout.
+pub fn explain_timeout(store: &Store, mut error: CommandError) -> CommandError {
+    if error.cause.take_if(|cause| *cause == Cause::Timeout).is_none() {
+        return error;
     }
+    with_connection_errors(error, &store.connection_errors())
+}
 
-    pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CommandError> {
-        let mut answers = self.ask_all(access, [request])?;
-        Ok(answers.pop().expect("each request has one answer"))
-    }
-
-    /// Sends several requests without waiting between them. Returns the answers in the same order, or the first
-    /// failure.
-    pub fn ask_all(
-        &mut self,
-        access: Access,
-        requests: impl IntoIterator<Item = Bytes>,
-    ) -> Result<Vec<Answer>, CommandError> {
-        if let Some(store) = &self.store {
-            assert_eq!(access, Access::Read, "no command writes to a backup");
-            let answer = |request: Bytes| {
-                let mut reply = Vec::new();
-                store.query(&request, &mut reply);
-                Answer { revision: store.revision(), reply: reply.into() }
-            };
-            return Ok(requests.into_iter().map(answer).collect());
-        }
-        let execution_mode = match access {
-            Access::Write => ExecutionMode::Write,
-            Access::Read => ExecutionMode::Read(self.read_mode),
-        };
-        let deadline = self.client.now() + self.timeout;
-        let operations: Vec<_> =
-            requests.into_iter().map(|request| self.client.submit(execution_mode, request, deadline)).collect();
-        let mut outcomes = BTreeMap::new();
-        operations.into_iter().map(|operation| self.wait_for_answer(operation, &mut outcomes)).collect()
-    }
-
-    fn wait_for_answer(
-        &mut self,
-        operation: OperationId,
-        outcomes: &mut BTreeMap<OperationId, Outcome>,
-    ) -> Result<Answer, CommandError> {
-        let outcome = loop {
-            outcomes.extend(self.client.completions().map(|completion| (completion.operation, completion.outcome)));
-            match outcomes.remove(&operation) {
-                Some(outcome) => break outcome,
-                None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
-            }
-            // The ports are probed only once, so allow enough time for a busy member to complete a handshake.
-            let probe_timeout = Span(self.timeout.0 / 4).clamp(PROBE_TIMEOUT, Span::secs(3));
-            if self.client.connection_errors().errors().any(MemberError::is_permanent)
-                && !std::mem::replace(&mut self.are_ports_checked, true)
-                && let Err(error) = check_ports_within(&self.endpoints, probe_timeout)
-            {
-                // The driver is replaced to discard the pending operation. Otherwise the operation would be sent later,
-                // when the interactive client continues.
-                self.client = new_driver(&self.endpoints, self.options.clone())?;
-                self.are_ports_checked = false;
-                return Err(error);
-            }
-        };
-        match outcome {
-            Outcome::Done { revision, reply } => {
-                self.are_ports_checked = true;
-                Ok(Answer { revision, reply })
-            }
-            // This reason names the addresses itself.
-            Outcome::NotDone { why: why @ WhyNotDone::OtherCluster(_) } => Err(CommandError::not_done(&why)),
-            Outcome::NotDone { why } => Err(self.with_connection_errors(CommandError::not_done(&why))),
-            Outcome::Unknown { why } => Err(self.with_connection_errors(CommandError::unknown(&why))),
-        }
-    }
-
-    /// Ends the session. Errors do not matter, because an unused session expires.
-    pub fn close(mut self) {
-        let deadline = self.client.now() + CLOSE_TIMEOUT;
-        if let Err(error) = self.client.close(deadline) {
-            tracing::debug!(%error, "the session was not closed");
-        }
-    }
-
-    fn with_connection_errors(&self, mut error: CommandError) -> CommandError {
-        let errors = self.client.connection_errors();
-        error.message.extend(errors.lines().map(|line| format!("; {line}")));
-        error.caused_by(errors.errors())
-    }
+pub fn with_connection_errors(mut error: CommandError, errors: &MemberErrors) -> CommandError {
+    error.message.extend(errors.lines().map(|line| format!("; {line}")));
+    error.caused_by(errors.errors())
 }
 
 #[cfg(test)]

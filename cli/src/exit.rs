@@ -1,6 +1,6 @@
 //! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
-use iosdb_client::{MemberError, MemberErrors, Unreachable};
+use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreError, Unreachable};
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
@@ -67,8 +67,8 @@ pub enum Cause {
     PlaintextPassword,
     /// Authentication or authorization has failed.
     Denied,
-    /// A request exceeds `max_request_bytes`.
-    TooLarge,
+    /// A request has timed out, and the message does not list the failed connections yet.
+    Timeout,
 }
 
 impl Cause {
@@ -82,11 +82,7 @@ impl Cause {
     }
 
     fn of_refusal(refusal: &Refusal) -> Option<Self> {
-        match refusal {
-            Refusal::Denied(_) => Some(Self::Denied),
-            Refusal::TooLarge { .. } => Some(Self::TooLarge),
-            _ => None,
-        }
+        matches!(refusal, Refusal::Denied(_)).then_some(Self::Denied)
     }
 }
 
@@ -189,6 +185,24 @@ impl CommandError {
             Exit::Unknown,
             format!("outcome unknown: {why}; the operation may have taken effect, or may still do so"),
         )
+    }
+}
+
+impl From<StoreError> for CommandError {
+    fn from(error: StoreError) -> Self {
+        let with_exit = |exit| Self::new(exit, error.to_string());
+        let timeout = |error: Self| Self { cause: error.cause.or(Some(Cause::Timeout)), ..error };
+        match &error {
+            StoreError::NotDone(why @ WhyNotDone::Deadline { .. }) => timeout(Self::not_done(why)),
+            StoreError::NotDone(why) => Self::not_done(why),
+            StoreError::Unknown(why) => timeout(Self::unknown(why)),
+            StoreError::Refused(error @ ExecutionError::LeaseNotFound(_)) => Self::new(Exit::False, error.to_string()),
+            StoreError::Unreachable(errors) => with_exit(Exit::Unreachable).caused_by(errors.errors()),
+            StoreError::Misconfigured(errors) => Self::misconfigured(errors),
+            StoreError::Invalid(_) => with_exit(Exit::Usage),
+            StoreError::Refused(_) | StoreError::ReplyLost(BriefReply::Refused) => with_exit(Exit::NotDone),
+            _ => with_exit(Exit::Error),
+        }
     }
 }
 

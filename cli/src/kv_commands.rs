@@ -1,4 +1,4 @@
-//! The commands for keys, leases and revisions. Each sends a request to the store, and prints the answer.
+//! The commands for keys, leases and revisions. Each calls the client, and prints the answer.
 
 mod archived;
 pub mod arguments;
@@ -19,19 +19,17 @@ mod tests;
 pub use etcd::EtcdClient;
 
 use crate::{
-    connection::{Answer, Connection},
+    connection::{self, with_store},
     exit::{CommandError, Exit},
     moment::{self, Moment},
     options::{Format, Global},
     output::{cell, columns, data, notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
-use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, service::Access};
-use iosdb_store as store;
+use iosdb_client::{Executed, OperationResult, Store, StoreError};
+use iosdb_core::{LeaseId, Revision, Span};
 use iosdb_store::{
-    BadRequest, BriefReply, Keys, Limits, Metadata, Operation, OperationReply, Pair, Part, Put, PutLease, Range, Reply,
-    Transaction, check, encode, files::export::insert_bytes,
+    BriefReply, Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, Transaction, files::export::insert_bytes,
 };
 use serde_json::{Map, Value, json};
 use std::{
@@ -48,56 +46,57 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     }
     // The value is read first, so that a missing file fails before connecting.
     let value = value_to_put(command)?;
-    let mut connection = Connection::open(global)?;
-    let result = match command {
-        KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
+    with_store(global, |store| dispatch(store, global, command, &value))
+}
+
+fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, CommandError> {
+    match command {
+        KvCommand::Watch(arguments) => watch::run(store, global, arguments),
         KvCommand::Ls(List { prefix, prefix_argument, selection }) => {
             let prefix = prefix.required(prefix_argument.as_ref())?;
-            lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
+            lists::list(store, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
-        KvCommand::History(arguments) => history::run(&mut connection, global, arguments),
-        KvCommand::Diff(arguments) => diff::run(&mut connection, global, arguments),
-        KvCommand::Get { .. } => get(&mut connection, global, command),
+        KvCommand::History(arguments) => history::run(store, global, arguments),
+        KvCommand::Diff(arguments) => diff::run(store, global, arguments),
+        KvCommand::Get { .. } => get(store, global, command),
         KvCommand::Export { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
-            etcd::export(&mut connection, global, url, etcd, *replace)
+            etcd::export(store, global, url, etcd, *replace)
         }
         KvCommand::Export { prefix, at, .. } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
-            moment::resolve(*at, &mut connection).and_then(|at| dump::export(&mut connection, global, prefix, at))
+            moment::resolve(*at, store).and_then(|at| dump::export(store, global, prefix, at))
         }
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
-            etcd::import(&mut connection, global, url, etcd, *replace)
+            etcd::import(store, global, url, etcd, *replace)
         }
-        KvCommand::Import { file, replace, .. } => dump::import(&mut connection, global, file.as_deref(), *replace),
-        KvCommand::Txn { text } => transactions::run(&mut connection, global, text),
-        KvCommand::Lease(command) => leases::run(&mut connection, global, command),
+        KvCommand::Import { file, replace, .. } => dump::import(store, global, file.as_deref(), *replace),
+        KvCommand::Txn { text } => transactions::run(store, global, text),
+        KvCommand::Lease(command) => leases::run(store, global, command),
         KvCommand::Count { prefix, prefix_argument, at } => match prefix.required(prefix_argument.as_ref())? {
-            b"" if at.is_none() && prefix_argument.is_none() => run_single(&mut connection, global, command, &value),
-            prefix => lists::count(&mut connection, global, prefix, *at),
+            b"" if at.is_none() && prefix_argument.is_none() => run_single(store, global, command, value),
+            prefix => lists::count(store, global, prefix, *at),
         },
         KvCommand::Delete(arguments) => match delete::prefix(arguments)? {
-            prefix if arguments.dry_run => delete::list(&mut connection, global, arguments, prefix),
-            Some(prefix) => delete::run(&mut connection, global, prefix),
-            None => run_single(&mut connection, global, command, &value),
+            prefix if arguments.dry_run => delete::list(store, global, arguments, prefix),
+            Some(prefix) => delete::run(store, global, prefix),
+            None => run_single(store, global, command, value),
         },
-        KvCommand::Undo(arguments) => undo::undo(&mut connection, global, arguments),
-        KvCommand::Revert(arguments) => undo::revert(&mut connection, global, arguments),
-        KvCommand::Put { ttl: Some(ttl), .. } => put_with_ttl(&mut connection, global, command, &value, *ttl),
-        _ => run_single(&mut connection, global, command, &value),
-    };
-    connection.close();
-    result
+        KvCommand::Undo(arguments) => undo::undo(store, global, arguments),
+        KvCommand::Revert(arguments) => undo::revert(store, global, arguments),
+        KvCommand::Put { ttl: Some(ttl), .. } => put_with_ttl(store, global, command, value, *ttl),
+        _ => run_single(store, global, command, value),
+    }
 }
 
 /// Runs `ios get`, which reads one key or a range.
-fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
+fn get(store: &Store, global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let KvCommand::Get { key, end, prefix, from_key, count_only, selection, .. } = command else {
         unreachable!("the caller passes only `KvCommand::Get`")
     };
     let usage = |why| Err(CommandError::new(Exit::Usage, why));
     let (first_key, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
     let keys = match (prefix.of(key.as_ref())?, end) {
-        (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
+        (Some(prefix), _) if *count_only => return lists::count(store, global, prefix, selection.at),
         _ if *count_only => return usage("--count-only requires --prefix; see also: ios count, ios exists KEY"),
         (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut prefix_end),
         (None, Some(end)) => Keys::Between(first_key, end.as_bytes()),
@@ -108,34 +107,27 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
         (None, None) => {
             let mut resolved = command.clone();
             if let KvCommand::Get { selection: Selection { at: Some(at), .. }, .. } = &mut resolved {
-                *at = Moment::Revision(at.revision(connection)?);
+                *at = Moment::Revision(at.revision(store)?);
             }
-            return run_single(connection, global, &resolved, &[]);
+            return run_single(store, global, &resolved, &[]);
         }
     };
-    lists::list(connection, global, keys, selection)
+    lists::list(store, global, keys, selection)
 }
 
 /// Runs a command that is a single operation.
-fn run_single(
-    connection: &mut Connection,
-    global: &Global,
-    command: &KvCommand,
-    value: &[u8],
-) -> Result<Exit, CommandError> {
-    let request = request(command, value).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let access = check(&request).expect("the request was just encoded");
-    let answer = connection.ask(access, request)?;
+fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, CommandError> {
+    let (result, revision) = execute(store, command, value).map_err(outcome_error)?;
     let form = match command {
         KvCommand::Get { raw: true, .. } => OutputForm::Raw,
         _ => OutputForm::Format(global.output.unwrap_or(Format::Simple)),
     };
-    let output = format_answer(command, &answer, form)?;
+    let output = format_answer(command, &result, revision, form);
     data(&output.text)?;
     if let Some(remark) = output.notice {
         notice(remark);
     }
-    show_revision(global, answer.revision, has_changed(&outcome_of(&answer.reply)?));
+    show_revision(global, revision, result.has_changed());
     Ok(output.exit)
 }
 
@@ -144,15 +136,6 @@ fn run_single(
 fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
     if global.show_revision {
         notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
-    }
-}
-
-fn has_changed(outcome: &OperationReply<'_>) -> bool {
-    match outcome {
-        OperationReply::Written { .. } | OperationReply::Number(_) | OperationReply::CreatedKey(_) => true,
-        OperationReply::Deleted(found) => found.count > 0,
-        OperationReply::Branch { outcomes, .. } => outcomes.iter().any(has_changed),
-        _ => false,
     }
 }
 
@@ -165,20 +148,20 @@ fn show_final_revision(global: &Global, revision: Revision) {
 
 /// Runs `ios put` with a new lease.
 fn put_with_ttl(
-    connection: &mut Connection,
+    store: &Store,
     global: &Global,
     put: &KvCommand,
     value: &[u8],
     ttl: Span,
 ) -> Result<Exit, CommandError> {
-    let (mut put, granted) = (put.clone(), leases::grant(connection, ttl)?);
+    let (mut put, granted) = (put.clone(), connection::grant(store, ttl)?);
     if let KvCommand::Put { lease, .. } = &mut put {
         *lease = Some(PutLease::To(granted));
     }
-    let result = run_single(connection, global, &put, value);
+    let result = run_single(store, global, &put, value);
     if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
         // If revoking fails, no harm is done: the lease has no key, and it expires.
-        let _ = leases::ask(connection, Operation::Revoke { lease: granted });
+        let _ = store.revoke(granted);
     }
     result
 }
@@ -216,12 +199,11 @@ fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
     Ok(value)
 }
 
-/// Encodes the request for a command that is a single operation.
-fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
+fn operation(command: &KvCommand, value: &[u8]) -> iosdb_client::Operation {
     fn single_key(key: &OsString) -> Range<'_> {
         Range::new(Keys::One(key.as_bytes()))
     }
-    encode(&[match command {
+    let operation = match command {
         KvCommand::Get { key: Some(key), selection, .. } => {
             let Moment::Revision(at) = selection.at.unwrap_or(Moment::Revision(Revision(0))) else {
                 unreachable!("`get` has converted `--at` to a revision")
@@ -238,19 +220,19 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
         }
         KvCommand::Delete(Delete { key: Some(key), .. }) => Operation::delete(key.as_bytes()),
         KvCommand::Exists { key } => Operation::Range(Range { part: Part::Keys, ..single_key(key) }),
-        KvCommand::Count { .. } => Operation::count(Keys::ALL),
         KvCommand::Cas { key, first, second, .. } => {
             let (expected, value) = match second {
                 Some(second) => (Some(first.as_bytes()), second),
                 None => (None, first),
             };
             let swap = Transaction::compare_and_set(key.as_bytes(), expected, value.as_bytes());
-            return encode(&[swap.operation()]);
+            return swap.operation().into();
         }
         KvCommand::Incr { key, by } => Operation::Increment { key: key.as_bytes(), by: *by },
         KvCommand::Compact { revision } => Operation::Compact { revision: Revision(*revision) },
         _ => unreachable!("the other commands have functions of their own"),
-    }])
+    };
+    operation.into()
 }
 
 #[derive(Clone, Copy)]
@@ -267,8 +249,8 @@ struct CommandOutput {
 }
 
 /// The answer to a command on a single key, or to a count of keys.
-enum KeyResult<'a> {
-    Value(Option<Pair<'a>>),
+enum KeyResult {
+    Value(Option<iosdb_client::Value>),
     Exists(Option<Metadata>),
     Count(u64),
     Written,
@@ -277,7 +259,7 @@ enum KeyResult<'a> {
     /// The sum after an increment.
     Number(i64),
     /// The name of the key that a sequential put has created.
-    CreatedKey(&'a [u8]),
+    CreatedKey(Vec<u8>),
     /// Success without a value.
     Done,
     Swapped,
@@ -285,102 +267,71 @@ enum KeyResult<'a> {
     NotSwapped(Option<Metadata>),
 }
 
+impl KeyResult {
+    fn has_changed(&self) -> bool {
+        matches!(self, Self::Written | Self::Deleted(true) | Self::Number(_) | Self::CreatedKey(_) | Self::Swapped)
+    }
+}
+
 /// Formats the answer to `command` as text for stdout and a notice for stderr, and chooses the exit code.
-fn format_answer(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<CommandOutput, CommandError> {
-    let outcome = outcome_of(&answer.reply)?;
-    let result = key_result(command, &outcome)
-        .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not match the command"))?;
-    let (exit, notice) = exit_and_notice(command, &result);
-    let text = match (form, &result) {
-        (OutputForm::Raw, KeyResult::Value(Some(pair))) => pair.value.to_vec(),
+fn format_answer(command: &KvCommand, result: &KeyResult, revision: Revision, form: OutputForm) -> CommandOutput {
+    let (exit, notice) = exit_and_notice(command, result);
+    let text = match (form, result) {
+        (OutputForm::Raw, KeyResult::Value(Some(value))) => value.bytes.clone(),
         (OutputForm::Raw, _) => Vec::new(),
         (OutputForm::Format(Format::Simple), result) => simple_output(result),
         (OutputForm::Format(Format::Json), result) => {
             let mut line =
-                serde_json::to_vec(&json(command, result, answer.revision)).expect("a JSON value can be serialized");
+                serde_json::to_vec(&json(command, result, revision)).expect("a JSON value can be serialized");
             line.push(b'\n');
             line
         }
         (OutputForm::Format(Format::Table | Format::Wide), result) => table(command, result),
     };
-    Ok(CommandOutput { text, notice, exit })
+    CommandOutput { text, notice, exit }
 }
 
-fn key_result<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<KeyResult<'a>> {
-    let metadata = |found: &store::Found<'_>| found.first().map(|pair| pair.metadata);
-    Some(match (command, outcome) {
-        (KvCommand::Get { .. }, OperationReply::Found(found)) => KeyResult::Value(found.first()),
-        (KvCommand::Exists { .. }, OperationReply::Found(found)) => KeyResult::Exists(metadata(found)),
-        (KvCommand::Count { .. }, OperationReply::Found(found)) => KeyResult::Count(found.count),
-        (KvCommand::Put { .. }, OperationReply::Written { .. }) => KeyResult::Written,
-        (KvCommand::Put { .. }, OperationReply::CreatedKey(key)) => KeyResult::CreatedKey(key),
-        (KvCommand::Incr { .. }, OperationReply::Number(number)) => KeyResult::Number(*number),
-        (KvCommand::Compact { .. }, OperationReply::Done) => KeyResult::Done,
-        (KvCommand::Delete(_), OperationReply::Deleted(found)) => KeyResult::Deleted(found.count > 0),
-        (KvCommand::Cas { .. }, OperationReply::Branch { succeeded: true, .. }) => KeyResult::Swapped,
-        (KvCommand::Cas { .. }, OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
-            [OperationReply::Found(found)] => KeyResult::NotSwapped(metadata(found)),
-            _ => return None,
-        },
+fn execute(store: &Store, command: &KvCommand, value: &[u8]) -> Result<(KeyResult, Revision), StoreError> {
+    if let KvCommand::Count { .. } = command {
+        return lists::count_keys(store.range("")).map(|(count, revision)| (KeyResult::Count(count), revision));
+    }
+    let Executed { revision, result } = store.execute(operation(command, value))?;
+    Ok((key_result(command, result).ok_or(StoreError::UnexpectedReply)?, revision))
+}
+
+fn key_result(command: &KvCommand, result: OperationResult) -> Option<KeyResult> {
+    Some(match result {
+        OperationResult::Found(entries) if matches!(command, KvCommand::Exists { .. }) => {
+            KeyResult::Exists(entries.first().map(|(_, value)| value.metadata()))
+        }
+        OperationResult::Found(mut entries) => KeyResult::Value(entries.pop().map(|(_, value)| value)),
+        OperationResult::Written { .. } => KeyResult::Written,
+        OperationResult::Created(key) => KeyResult::CreatedKey(key),
+        OperationResult::Number(number) => KeyResult::Number(number),
+        OperationResult::Done => KeyResult::Done,
+        OperationResult::Deleted { count, .. } => KeyResult::Deleted(count > 0),
+        OperationResult::Nested(swap) if swap.succeeded => KeyResult::Swapped,
+        OperationResult::Nested(swap) => {
+            KeyResult::NotSwapped(swap.entries().first().map(|(_, value)| value.metadata()))
+        }
         _ => return None,
     })
 }
 
-/// Decodes the reply to a single operation.
-pub fn outcome_of(reply: &[u8]) -> Result<OperationReply<'_>, CommandError> {
-    let mut outcomes = outcomes_of(reply)?;
-    if outcomes.len() != 1 {
-        let why = format!("invalid answer: {} outcomes for one operation", outcomes.len());
-        return Err(CommandError::new(Exit::Error, why));
-    }
-    Ok(outcomes.remove(0))
-}
-
-/// Decodes a reply: one outcome for each operation.
-fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
-    match Reply::decode(reply) {
-        Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
-        Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        // A brief reply tells only whether the request succeeded, and has no results to print. So it is returned as a
-        // `CommandError`, even after a success: the message is printed as a notice, and the exit code reports the
-        // outcome.
-        Ok(Reply::Brief(brief)) => {
-            let exit = match brief {
-                BriefReply::Done { succeeded: true } => Exit::Ok,
-                BriefReply::Done { succeeded: false } => Exit::False,
-                BriefReply::Refused => Exit::NotDone,
-            };
-            Err(CommandError::new(exit, brief.to_string()))
-        }
-        Err(error) => Err(CommandError::new(Exit::Error, format!("invalid answer: {error}"))),
-    }
-}
-
-/// Whether the reply confirms that the request was executed, but has no results. This happens after a retry, if the
-/// results were too large for the session's reply cache.
-fn has_lost_results(reply: &[u8]) -> bool {
-    matches!(Reply::decode(reply), Ok(Reply::Brief(BriefReply::Done { .. })))
-}
-
-/// Repeats an idempotent request until a reply includes the results. Also returns whether the results of an earlier
-/// attempt were lost.
-fn ask_until_results(
-    connection: &mut Connection,
-    access: Access,
-    request: &Bytes,
-) -> Result<(Answer, bool), CommandError> {
-    let mut were_results_lost = false;
-    loop {
-        let answer = connection.ask(access, request.clone())?;
-        if !has_lost_results(&answer.reply) {
-            return Ok((answer, were_results_lost));
-        }
-        were_results_lost = true;
-    }
+/// Converts the error of a command that is one request, so that the exit code reports the outcome of that request.
+fn outcome_error(error: StoreError) -> CommandError {
+    let exit = match error {
+        StoreError::Refused(_) => Exit::NotDone,
+        // There are no results to print, so even a success ends with a notice.
+        StoreError::ReplyLost(BriefReply::Done { succeeded: true }) => Exit::Ok,
+        StoreError::ReplyLost(BriefReply::Done { succeeded: false }) => Exit::False,
+        error => return error.into(),
+    };
+    CommandError::new(exit, error.to_string())
 }
 
 /// The exit code for a result, and an optional notice for stderr.
-fn exit_and_notice(command: &KvCommand, result: &KeyResult<'_>) -> (Exit, Option<String>) {
+fn exit_and_notice(command: &KvCommand, result: &KeyResult) -> (Exit, Option<String>) {
     let is_create = matches!(command, KvCommand::Cas { absent: true, .. });
     match result {
         KeyResult::Value(None) => (Exit::False, Some("key not found".to_owned())),
@@ -394,15 +345,15 @@ fn exit_and_notice(command: &KvCommand, result: &KeyResult<'_>) -> (Exit, Option
     }
 }
 
-fn simple_output(result: &KeyResult<'_>) -> Vec<u8> {
+fn simple_output(result: &KeyResult) -> Vec<u8> {
     match result {
-        KeyResult::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
+        KeyResult::Value(value) => value.as_ref().map_or(Vec::new(), |value| [&value.bytes, &b"\n"[..]].concat()),
         KeyResult::CreatedKey(key) => [key, &b"\n"[..]].concat(),
         other => format!("{}\n", result_text(other)).into_bytes(),
     }
 }
 
-fn result_text(result: &KeyResult<'_>) -> String {
+fn result_text(result: &KeyResult) -> String {
     match result {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
@@ -411,7 +362,7 @@ fn result_text(result: &KeyResult<'_>) -> String {
         KeyResult::Count(count) => count.to_string(),
         KeyResult::Swapped => "true".to_owned(),
         KeyResult::NotSwapped(_) => "false".to_owned(),
-        KeyResult::Value(pair) => pair.map_or_else(|| "-".to_owned(), |pair| cell(pair.value)),
+        KeyResult::Value(value) => value.as_ref().map_or_else(|| "-".to_owned(), |value| cell(&value.bytes)),
     }
 }
 
@@ -436,7 +387,7 @@ fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     (name, key.map(|key| key.as_bytes()))
 }
 
-fn json(command: &KvCommand, result: &KeyResult<'_>, revision: Revision) -> Value {
+fn json(command: &KvCommand, result: &KeyResult, revision: Revision) -> Value {
     let mut object = Map::new();
     let (name, key) = name_and_key(command);
     object.insert("operation".to_owned(), name.into());
@@ -447,11 +398,11 @@ fn json(command: &KvCommand, result: &KeyResult<'_>, revision: Revision) -> Valu
     let mut insert = |name: &str, value: Value| _ = object.insert(name.to_owned(), value);
     let modified = |metadata: &Option<Metadata>| metadata.map(|metadata| metadata.modified.0).into();
     match result {
-        KeyResult::Value(pair) => {
-            insert("found", pair.is_some().into());
-            if let Some(pair) = pair {
-                insert_bytes(&mut object, "value", pair.value);
-                insert_metadata(&mut object, pair.metadata);
+        KeyResult::Value(value) => {
+            insert("found", value.is_some().into());
+            if let Some(value) = value {
+                insert_bytes(&mut object, "value", &value.bytes);
+                insert_metadata(&mut object, value.metadata());
             }
         }
         KeyResult::Written => insert("modified", revision.0.into()),
@@ -495,10 +446,12 @@ fn pair_row(key: String, value: String, metadata: Metadata) -> Vec<String> {
     vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
-fn table(command: &KvCommand, result: &KeyResult<'_>) -> Vec<u8> {
+fn table(command: &KvCommand, result: &KeyResult) -> Vec<u8> {
     let key = || name_and_key(command).1.map_or_else(String::new, cell);
     let lines = match result {
-        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair_row(key(), cell(found.value), found.metadata)]),
+        KeyResult::Value(Some(found)) => {
+            columns(&PAIR_HEADING, &[pair_row(key(), cell(&found.bytes), found.metadata())])
+        }
         KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
     };

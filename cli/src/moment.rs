@@ -1,12 +1,10 @@
 //! The argument of `--at`, `--from` and `--to`: a revision, a time or an age.
 
-use crate::{
-    connection::Connection,
-    exit::{CommandError, Exit},
-};
-use iosdb_core::{Revision, UnixTime, message::Host, service::Access, units};
+use crate::exit::{CommandError, Exit};
+use iosdb_client::{Executed, OperationResult, Store, StoreError};
+use iosdb_core::{Revision, UnixTime, message::Host, units};
 use iosdb_net::clock::unix_ns;
-use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, encode_list};
+use iosdb_store::{ExecutionError, Operation};
 use std::{fmt, str::FromStr};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,15 +26,15 @@ impl Moment {
     }
 
     /// The revision of the state at this moment.
-    pub fn revision(self, connection: &mut Connection) -> Result<Revision, CommandError> {
+    pub fn revision(self, store: &Store) -> Result<Revision, CommandError> {
         let time = match self {
             Moment::Revision(revision) => return Ok(revision),
             Moment::Time(time) => time,
         };
-        let ((revision, current), future) = (search(connection, time)?, future());
+        let ((revision, current), future) = (search(store, time)?, future());
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
         // be older than the requested moment, so `revision` cannot be trusted.
-        if revision < current && time < future && search(connection, future)?.0 == revision {
+        if revision < current && time < future && search(store, future)?.0 == revision {
             let why = format!(
                 "not done: the changes after revision {revision} have timestamps in the future; give a revision \
                  instead of a time, and see `ios doctor`"
@@ -47,10 +45,10 @@ impl Moment {
     }
 
     /// Where a list of changes begins: with the given revision, or with the first one after the given time.
-    pub fn first_change(self, connection: &mut Connection) -> Result<Revision, CommandError> {
+    pub fn first_change(self, store: &Store) -> Result<Revision, CommandError> {
         match self {
             Moment::Revision(revision) => Ok(revision),
-            Moment::Time(_) => self.revision(connection).map(Revision::next),
+            Moment::Time(_) => self.revision(store).map(Revision::next),
         }
     }
 }
@@ -61,26 +59,23 @@ pub fn future() -> UnixTime {
 }
 
 /// Asks the cluster for the revision at `time`. Returns that revision and the current revision.
-fn search(connection: &mut Connection, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
-    let answer = connection.ask(Access::Read, encode_list(&[Operation::RevisionAt { time }]).into())?;
-    let invalid = CommandError::new(Exit::Error, "invalid answer: not a revision");
-    match Reply::decode(&answer.reply) {
-        Ok(Reply::Outcomes(outcomes)) => match outcomes[..] {
-            [OperationReply::Number(revision)] => Ok((Revision(revision.cast_unsigned()), answer.revision)),
-            _ => Err(invalid),
-        },
-        Ok(Reply::Refused(error @ ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
-            let advice = "To reach older states, use --archive with get, export, history or revert";
-            Err(CommandError::new(Exit::NotDone, format!("not done: {error}\n{advice}")))
+fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
+    match store.execute(Operation::RevisionAt { time }) {
+        Ok(Executed { revision, result: OperationResult::Number(found) }) => {
+            Ok((Revision(found.cast_unsigned()), revision))
         }
-        Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        _ => Err(invalid),
+        Ok(_) => Err(StoreError::UnexpectedReply.into()),
+        Err(error @ StoreError::Refused(ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
+            let advice = "To reach older states, use --archive with get, export, history or revert";
+            Err(CommandError::new(Exit::NotDone, format!("{error}\n{advice}")))
+        }
+        Err(error) => Err(error.into()),
     }
 }
 
 /// The revision of an option such as `--at`, if it is given.
-pub fn resolve(at: Option<Moment>, connection: &mut Connection) -> Result<Option<u64>, CommandError> {
-    at.map(|moment| Ok(moment.revision(connection)?.0)).transpose()
+pub fn resolve(at: Option<Moment>, store: &Store) -> Result<Option<Revision>, CommandError> {
+    at.map(|moment| moment.revision(store)).transpose()
 }
 
 /// An age is subtracted from the current time on this machine.

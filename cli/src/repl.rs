@@ -8,7 +8,7 @@ mod programs;
 
 use crate::{
     arguments::Arguments,
-    connection::Connection,
+    connection::{self, explain_timeout, with_store},
     exit::{CommandError, Exit},
     options::Global,
     output::{self, data, line},
@@ -16,7 +16,8 @@ use crate::{
 use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
-use iosdb_core::{Span, service::Access};
+use iosdb_client::Store;
+use iosdb_core::Span;
 use iosdb_store::{
     split_rewrites,
     text::{self, VERBS, Verb},
@@ -38,17 +39,15 @@ const COMPLETION_TIMEOUT: Span = Span::secs(2);
 /// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal,
 /// the exit code does not depend on the answers.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
-    let mut interpreter = Interpreter { global, connection, interrupts };
-    let result =
-        if io::stdin().is_terminal() { run_on_terminal(&mut interpreter) } else { run_piped(&mut interpreter) };
-    interpreter.connection.close();
-    result
+    with_store(global, |store| {
+        let mut interpreter = Interpreter { global, store, interrupts: Interrupts::handle()? };
+        if io::stdin().is_terminal() { run_on_terminal(&mut interpreter) } else { run_piped(&mut interpreter) }
+    })
 }
 
 struct Interpreter<'a> {
     global: &'a Global,
-    connection: Connection,
+    store: &'a Store,
     interrupts: Interrupts,
 }
 
@@ -85,7 +84,7 @@ impl Interpreter<'_> {
             }
             None => {}
         }
-        let (access, request) = match parsed {
+        let (_, request) = match parsed {
             Ok(parsed) => parsed,
             Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
@@ -94,7 +93,7 @@ impl Interpreter<'_> {
             if position > 0 {
                 text.extend_from_slice(b"; ");
             }
-            outcome = self.execute(access, part, &mut text)?;
+            outcome = self.execute(part, &mut text)?;
             if matches!(outcome, LineOutcome::Failed(_)) {
                 break;
             }
@@ -104,12 +103,13 @@ impl Interpreter<'_> {
     }
 
     /// Executes one request and appends its answer to `text`. Prints long answers page by page.
-    fn execute(&mut self, access: Access, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, CommandError> {
+    fn execute(&mut self, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, CommandError> {
         let mut revision = None;
         loop {
-            let answer = match self.connection.ask(access, request.clone()) {
+            let answer = match self.store.send(request.clone()) {
                 Ok(answer) => answer,
                 Err(error) => {
+                    let error = explain_timeout(self.store, error.into());
                     text.extend_from_slice(error.message.as_bytes());
                     return Ok(LineOutcome::Failed(error.exit));
                 }
@@ -201,7 +201,7 @@ fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandErr
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
     let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(to_error)?;
     let completion_options = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
-    editor.set_helper(Some(LineHelper::new(Connection::open(&completion_options)?)));
+    editor.set_helper(Some(LineHelper::new(connection::open(&completion_options)?)));
     let history = history_file();
     if let Some(history) = &history {
         // Fails on the first use, when there is no history yet.

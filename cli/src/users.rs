@@ -2,14 +2,15 @@
 
 use crate::{
     cluster,
-    connection::Connection,
+    connection::with_store,
     exit::{CommandError, Exit},
     login::read_new_password,
     options::{Format, Global},
     output::{line, notice},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{Edit, Span, USERS_LEVEL, rights::UserLimits, service::Access, units};
+use iosdb_client::Store;
+use iosdb_core::{Edit, Span, USERS_LEVEL, rights::UserLimits, units};
 use iosdb_store::{
     Keys,
     auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, Quota, ROOT, Subject},
@@ -222,18 +223,19 @@ type Printed = (Vec<String>, Value);
 
 struct Session<'g> {
     global: &'g Global,
-    connection: Connection,
+    store: &'g Store,
 }
 
 pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError> {
-    let mut session = Session { global, connection: Connection::open(global)? };
-    let (lines, value) = match command {
-        UsersCommand::User(command) => session.user(command),
-        UsersCommand::Role(command) => session.role(command),
-        UsersCommand::Auth(command) => session.auth(command),
-        UsersCommand::Quota(command) => session.quota(command),
-    }?;
-    session.connection.close();
+    let (lines, value) = with_store(global, |store| {
+        let mut session = Session { global, store };
+        match command {
+            UsersCommand::User(command) => session.user(command),
+            UsersCommand::Role(command) => session.role(command),
+            UsersCommand::Auth(command) => session.auth(command),
+            UsersCommand::Quota(command) => session.quota(command),
+        }
+    })?;
     if global.output == Some(Format::Json) {
         line(value)?
     } else {
@@ -244,8 +246,8 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
 
 /// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
-    let mut session = Session { global, connection: Connection::open(global)? };
-    session.is_enabled().or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
+    with_store(global, |store| Session { global, store }.is_enabled())
+        .or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
 }
 
 impl Session<'_> {
@@ -421,8 +423,7 @@ impl Session<'_> {
     }
 
     fn ask(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
-        let access = if request.writes() { Access::Write } else { Access::Read };
-        let answer = self.connection.ask(access, request.to_bytes())?;
+        let answer = self.store.send(request.to_bytes())?;
         let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
         AuthReply::from_reply(&answer.reply).ok_or_else(unexpected)?.map_err(not_done)
     }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     client_tls::tls,
-    connection::{Connection, endpoints},
+    connection::{self, endpoints, with_store},
     exit::{CommandError, Exit},
     options::Global,
     output::notice,
@@ -121,9 +121,7 @@ fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Cat
         let why = "--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH";
         return Err(CommandError::new(Exit::Usage, why));
     }
-    let mut connection = Connection::open(global)?;
-    ask(&mut connection, BackupRequest::Follow)?;
-    connection.close();
+    with_store(global, |store| ask(store, BackupRequest::Follow))?;
     let cluster = cluster_of(global)?;
     folder.make_folder()?;
     let catalog = catalog_of(folder, &folder.list()?)?.unwrap_or(Catalog::new(cluster, []));
@@ -179,7 +177,7 @@ impl Worker {
         (sender, thread::spawn(work))
     }
 
-    fn perform(&self, task: &Task, connection: &mut Option<Connection>) -> Result<Done, CommandError> {
+    fn perform(&self, task: &Task, connection: &mut Option<iosdb_client::Store>) -> Result<Done, CommandError> {
         let (mut done, recipients) = (Done::default(), &self.arguments.recipient[..]);
         match task {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.ask(connection, *request)?),
@@ -219,12 +217,12 @@ impl Worker {
 
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
     /// first reply. That is enough, because a client never switches to another cluster after its first reply.
-    fn ask(&self, connection: &mut Option<Connection>, request: BackupRequest) -> Result<Bytes, CommandError> {
+    fn ask(&self, connection: &mut Option<iosdb_client::Store>, request: BackupRequest) -> Result<Bytes, CommandError> {
         if let Some(connection) = connection {
             return ask(connection, request);
         }
-        let mut new_connection = Connection::open(&self.global)?;
-        let reply = ask(&mut new_connection, request)?;
+        let new_connection = connection::open(&self.global)?;
+        let reply = ask(&new_connection, request)?;
         if cluster_of(&self.global)? != self.cluster {
             return Err(CommandError::new(Exit::Unreachable, "another cluster answers at these addresses"));
         }

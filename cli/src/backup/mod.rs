@@ -23,7 +23,7 @@ pub use restore::restore;
 
 use crate::{
     client_tls::{at, tls},
-    connection::{Connection, endpoints},
+    connection::{endpoints, explain_timeout, with_store},
     exit::{CommandError, Exit},
     members::{self, PolledMember},
     options::{Format, Global},
@@ -37,7 +37,7 @@ use iosdb_client::driver::find_cluster;
 use iosdb_core::{
     ClusterId, Revision, Span, UnixTime,
     message::{Role, Status},
-    service::{Access, SnapshotError},
+    service::SnapshotError,
 };
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
@@ -111,10 +111,9 @@ fn wait(duration: Span) {
 }
 
 /// Sends a request about backups, and returns the reply.
-fn ask(connection: &mut Connection, request: BackupRequest) -> Result<Bytes, CommandError> {
-    let operation = Operation::Backup(request);
-    let access = if operation.writes() { Access::Write } else { Access::Read };
-    connection.ask(access, encode_list(&[operation]).into()).map(|answer| answer.reply).map_err(|mut error| {
+fn ask(store: &iosdb_client::Store, request: BackupRequest) -> Result<Bytes, CommandError> {
+    store.send(encode_list(&[Operation::Backup(request)])).map(|answer| answer.reply).map_err(|error| {
+        let mut error = explain_timeout(store, error.into());
         if error.is_denial() {
             error.message += ". A backup needs the role ios:backup";
         }
@@ -130,11 +129,9 @@ fn report(global: &Global, arguments: &Backup) -> Result<(), CommandError> {
         time: UnixTime(u64::MAX),
         warn_after: arguments.warn_after.unwrap_or(default_warn_after),
     };
-    let mut connection = Connection::open(global)?;
-    if let Err(error) = ask(&mut connection, request) {
+    if let Err(error) = with_store(global, |store| ask(store, request)) {
         notice(format_args!("warning: the backup is complete, but the cluster has not recorded it: {error}"));
     }
-    connection.close();
     Ok(())
 }
 
@@ -262,12 +259,10 @@ fn copy_from_any_source(
 /// The current revision, obtained by a linearizable read.
 fn current_revision(global: &Global) -> Result<Revision, CommandError> {
     let empty_request = encode_list(&[Transaction::default().operation()]);
-    let mut connection = Connection::open(global)?;
-    let answer = connection.ask(Access::Read, empty_request.into()).map_err(|mut error| {
+    let answer = with_store(global, |store| Ok(store.send(empty_request)?)).map_err(|mut error| {
         error.message += ". With --stale, a backup needs no quorum: it copies the current state of one member";
         error
     })?;
-    connection.close();
     Ok(answer.revision)
 }
 

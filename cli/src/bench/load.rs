@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     client_tls::tls,
+    connection::with_connection_errors,
     exit::{CommandError, Exit},
 };
 use bytes::Bytes;
@@ -149,10 +150,8 @@ fn run_requests(
                 Outcome::Unknown { why } => Some(CommandError::unknown(&why)),
             }
         });
-        if let Some(mut last_error) = last_error {
-            let errors = driver.connection_errors();
-            last_error.message.extend(errors.lines().map(|line| format!("; {line}")));
-            return Err(last_error.caused_by(errors.errors()));
+        if let Some(last_error) = last_error {
+            return Err(with_connection_errors(last_error, &driver.connection_errors()));
         }
     }
     Ok(())

@@ -7,13 +7,15 @@ use super::{
     report::{histogram, print_latencies},
 };
 use crate::{
-    connection::Connection,
+    client_tls::tls,
+    connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints, with_connection_errors},
     exit::{CommandError, Exit},
     options::Global,
 };
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use iosdb_core::{DiskAction, FileId, service::Access};
+use iosdb_client::driver::Driver;
+use iosdb_core::{DiskAction, FileId, client::Outcome, service::Access};
 use iosdb_harness::Addresses;
 use iosdb_net::clock::Clock;
 use iosdb_server::{Files, Persistence};
@@ -54,7 +56,10 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     } else {
         None
     };
-    let mut connection = Connection::open(&global)?;
+    let (endpoints, client_error) = (endpoints(&global)?, |error| CommandError::system("run a client", error));
+    check_ports(&endpoints)?;
+    // A `Store` would add the hand-over to its thread to each latency.
+    let mut driver = Driver::new(&endpoints, client_options().into()).map_err(client_error)?.with_tls(tls());
     let mut clock = Clock::default();
     let mut puts = histogram();
     let value = vec![b'x'; bench.probe.size as usize];
@@ -63,14 +68,20 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
         let request = encode(&[Operation::put(key.as_bytes(), &value)]);
         let request = request.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         let started = clock.now();
-        connection.ask(Access::Write, request)?;
+        let result = match driver.call(Access::Write, request, global.timeout).map_err(client_error)? {
+            Outcome::Done { .. } => Ok(()),
+            Outcome::NotDone { why } => Err(CommandError::not_done(&why)),
+            Outcome::Unknown { why } => Err(CommandError::unknown(&why)),
+        };
+        result.map_err(|error| with_connection_errors(error, &driver.connection_errors()))?;
         let took = clock.now().since(started);
         if round >= WARM_UP_PUTS {
             puts.saturating_record(took.0);
             probe.write_once()?;
         }
     }
-    connection.close();
+    let deadline = driver.now() + CLOSE_TIMEOUT;
+    driver.close(deadline).map_err(client_error)?;
     if let Some(cluster) = cluster {
         cluster.stop()?;
     }

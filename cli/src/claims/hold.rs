@@ -1,11 +1,10 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit.
 //! *Claim* is the common term for all three.
 
-use super::{
-    CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable, requests::check_cluster,
-};
+use super::{CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable};
 use crate::{
     children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, Policy},
+    connection::check_cluster,
     exit::{CommandError, Exit},
     options::Global,
     output::notice,

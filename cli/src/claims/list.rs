@@ -2,12 +2,12 @@
 
 use super::printable;
 use crate::{
-    connection::Connection,
+    connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line},
 };
-use iosdb_core::{Span, UnixTime, service::Access};
+use iosdb_core::{Span, UnixTime};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     files::export::insert_bytes,
@@ -19,17 +19,19 @@ const HEADING: [&str; 11] =
     ["NAME", "KIND", "STATE", "AGE", "HOST", "PROCESS", "PROGRAM", "USER", "TOKEN", "LEASE", "VALUE"];
 
 pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
-    let (mut connection, mut listing) = (Connection::open(global)?, LockListing::new(prefix));
-    while let Some(request) = listing.request() {
-        let answer = connection.ask(Access::Read, request).map_err(|mut error| {
-            if prefix.is_empty() && error.is_denial() {
-                error.message += "; if you may read only some keys, add --prefix PREFIX";
-            }
-            error
-        })?;
-        listing.on_reply(&answer.reply)?;
-    }
-    connection.close();
+    let mut listing = LockListing::new(prefix);
+    with_store(global, |store| {
+        while let Some(request) = listing.request() {
+            let answer = store.send(request).map_err(CommandError::from).map_err(|mut error| {
+                if prefix.is_empty() && error.is_denial() {
+                    error.message += "; if you may read only some keys, add --prefix PREFIX";
+                }
+                error
+            })?;
+            listing.on_reply(&answer.reply)?;
+        }
+        Ok(())
+    })?;
     let now = UnixTime::from_nanos(unix_ns());
     let rows = || listing.queues(b"").flat_map(|queue| rows(&queue, now)).collect::<Vec<_>>();
     match global.output.unwrap_or(Format::Table) {

@@ -7,12 +7,11 @@ mod hold;
 mod list;
 mod once;
 mod register;
-mod requests;
 
 use crate::{
     children::CommandEvent,
     client_tls::tls,
-    connection::{CLOSE_TIMEOUT, check_ports, client_name, client_options, endpoints},
+    connection::{CLOSE_TIMEOUT, check_cluster, check_ports, client_name, client_options, endpoints},
     exit::{CommandError, Exit},
     options::Global,
     signals,
@@ -25,7 +24,6 @@ use iosdb_store::{
     files::backup::utc,
     recipes::{End, Observer, Report, Target},
 };
-use requests::check_cluster;
 use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt,

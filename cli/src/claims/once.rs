@@ -3,8 +3,8 @@
 //! The cluster thus measures the period, and the hosts' clocks do not matter. The key is read and written while the
 //! lock is held. The lease is granted before the run, so that the length of a run does not delay the next one.
 
-use super::requests::grant;
 use crate::{
+    connection::grant,
     exit::{CommandError, Exit},
     output::notice,
     shell_commands::quoted,

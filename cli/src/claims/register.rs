@@ -4,13 +4,10 @@
 //! written again. The command is stopped only if the cluster is replaced by another one, because registration is then
 //! impossible.
 
-use super::{
-    ClaimEvent,
-    arguments::Register,
-    requests::{check_cluster, grant},
-};
+use super::{ClaimEvent, arguments::Register};
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
+    connection::{check_cluster, grant},
     exit::{CommandError, Exit},
     options::Global,
     output::notice,

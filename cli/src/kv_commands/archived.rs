@@ -4,22 +4,22 @@
 use super::{
     arguments::{FromArchive, History, KvCommand},
     dump, get,
-    history::{self, Printer},
+    history::Printer,
 };
 use crate::{
     backup::{
         archive::{Archive, until},
         file::Backup,
     },
-    connection::Connection,
     exit::{CommandError, Exit},
     moment::Moment,
     options::Global,
     output::notice,
 };
-use iosdb_core::{Revision, service::Service};
+use iosdb_client::{PastChange, Store};
+use iosdb_core::{Revision, UnixTime, service::Service};
 use iosdb_store::{
-    ChangeQuery, StampedEvent,
+    ChangeQuery,
     archive::{Catalog, Period, Point, Until},
 };
 use std::os::unix::ffi::OsStrExt;
@@ -38,13 +38,11 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, Command
     let Some(archive) = source.open()? else { return Ok(None) };
     let mut command = command.clone();
     let result = match &mut command {
-        KvCommand::Get { selection, .. } => {
-            get(&mut connect(global, archive.state_at(selection.at.take())?)?, global, &command)
-        }
+        KvCommand::Get { selection, .. } => get(&client_of(archive.state_at(selection.at.take())?), global, &command),
         KvCommand::Export { prefix, at, .. } => {
             let backup = archive.state_at(*at)?;
             let (cluster, prefix) = (backup.head.cluster, prefix.as_deref().unwrap_or_default().as_bytes());
-            dump::export_of(cluster, &mut connect(global, backup)?, prefix, None)
+            dump::export_of(cluster, &client_of(backup), prefix, None)
         }
         KvCommand::History(arguments) => history(global, &archive, arguments),
         _ => unreachable!("no other command is matched above"),
@@ -58,13 +56,12 @@ impl FromArchive {
     }
 }
 
-pub(super) fn connect(global: &Global, mut backup: Backup) -> Result<Connection, CommandError> {
-    Connection::to_store(global, std::mem::take(backup.state.service_mut()))
+pub(super) fn client_of(mut backup: Backup) -> Store {
+    Store::from_state(std::mem::take(backup.state.service_mut()))
 }
 
 /// Prints the history of an archive, newest first.
 struct Search<'a> {
-    global: &'a Global,
     archive: &'a Archive,
     catalog: &'a Catalog,
     /// The lower bound from `--from`: only changes after this point are printed.
@@ -87,7 +84,7 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
     let (printer, mut range_end) = (Printer::new(global), Vec::new());
     let query = printer.query(arguments, &mut range_end)?;
     let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), until);
-    let (mut search, gaps) = (Search { global, archive, catalog, after, until, query, printer }, catalog.gaps());
+    let (mut search, gaps) = (Search { archive, catalog, after, until, query, printer }, catalog.gaps());
     for (number, period) in catalog.covered().into_iter().enumerate().rev() {
         if let Some(gap) = gaps.get(number).filter(|gap| search.needs(**gap)) {
             notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
@@ -149,15 +146,18 @@ impl Search<'_> {
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };
-            history::read_pages(&mut connect(self.global, backup)?, ChangeQuery { first, ..self.query }, |changes| {
-                let is_in_range = |it: &StampedEvent<'_>| {
-                    !after.is_some_and(|after| after.includes(it.stamp.time, it.event.revision))
+            for page in client_of(backup).changes(ChangeQuery { first, ..self.query }) {
+                let changes = page?.changes;
+                let is_in_range = |it: &PastChange| {
+                    !after.is_some_and(|after| {
+                        after.includes(it.unix_time().unwrap_or(UnixTime::UNKNOWN), it.change.revision)
+                    })
                 };
                 let (in_range, too_old) = changes.split_at(changes.partition_point(is_in_range));
                 needs_older &= too_old.is_empty();
                 self.query.limit -= in_range.len() as u32;
-                self.printer.print(in_range)
-            })?;
+                self.printer.print(in_range)?;
+            }
             until = Until::Revision(Revision(oldest.0.saturating_sub(1)));
         }
         Ok(bytes)

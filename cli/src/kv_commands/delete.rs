@@ -2,17 +2,18 @@
 
 use super::{
     arguments::{Delete, Selection},
-    lists::{self, delete_keys, print_number},
+    lists::{self, DELETE_BATCH_KEYS, print_number},
 };
 use crate::{
-    connection::Connection,
+    connection::explain_timeout,
     exit::{CommandError, Exit},
     options::Global,
     output::{is_unprintable, notice},
     shell_commands::quoted,
 };
-use iosdb_core::{Revision, service::Access};
-use iosdb_store::{ExecutionError, Keys, Operation, Part, Range, Reply, encode_list};
+use iosdb_client::{Store, StoreError};
+use iosdb_core::Revision;
+use iosdb_store::{ExecutionError, Keys};
 use std::os::unix::ffi::OsStrExt;
 
 /// The prefix to delete, or `None` for a single key.
@@ -30,19 +31,19 @@ pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>,
 
 /// Implements `--dry-run`: lists the keys that the command would delete.
 pub fn list(
-    connection: &mut Connection,
+    store: &Store,
     global: &Global,
     Delete { key, .. }: &Delete,
     prefix: Option<&[u8]>,
 ) -> Result<Exit, CommandError> {
     let (key, mut end) = (key.as_deref().unwrap_or_default().as_bytes(), Vec::new());
     let keys = prefix.map_or(Keys::One(key), |prefix| Keys::with_prefix(prefix, b"", &mut end));
-    lists::list(connection, global, keys, &Selection { keys_only: true, ..Selection::default() })
+    lists::list(store, global, keys, &Selection { keys_only: true, ..Selection::default() })
 }
 
-pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
+pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let (mut deleted, mut revisions) = (0, Vec::new());
-    let result = delete_keys(connection, Keys::with_prefix(prefix, b"", &mut Vec::new()), |count, revision| {
+    let result = store.range(prefix).delete_in_batches(DELETE_BATCH_KEYS, |count, revision| {
         deleted += count;
         revisions.extend((count > 0).then_some(revision));
     });
@@ -50,6 +51,7 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
         return print_number(global, "deleted", prefix, 0, result?).map(|()| Exit::Ok);
     };
     let revision = result.map_err(|error| {
+        let error = explain_timeout(store, error.into());
         // `Exit::NotDone` would be wrong: some of the keys are already deleted.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         CommandError::new(
@@ -60,10 +62,9 @@ pub fn run(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Resul
     print_number(global, "deleted", prefix, deleted, revision)?;
     // A large deletion can exceed the size limit of the history. The first revisions of the deletion are then compacted
     // and cannot be undone. A read at the deletion's first revision detects that case.
-    let probe = Range { at: revisions[0], part: Part::Keys, ..Range::new(Keys::One(prefix)) };
     if revisions.len() > 1
-        && let Ok(answer) = connection.ask(Access::Read, encode_list(&[Operation::Range(probe)]).into())
-        && let Ok(Reply::Refused(ExecutionError::Compacted(oldest))) = Reply::decode(&answer.reply)
+        && let Err(StoreError::Refused(ExecutionError::Compacted(oldest))) =
+            store.select(Keys::One(prefix)).at(revisions[0]).keys()
     {
         revisions.retain(|revision| *revision >= oldest);
         let rest = undo_command(prefix, &revisions).map(|command| format!("; to take back the others: {command}"));

@@ -3,50 +3,45 @@
 
 use super::{
     arguments::Diff,
-    history::{read_pages, time_text, to_json},
+    history::{time_text, to_json},
 };
 use crate::{
-    connection::Connection,
     exit::{CommandError, Exit},
     moment,
     options::{Format, Global},
     output::{cell, data, line, notice},
 };
+use iosdb_client::{PastChange, Store};
 use iosdb_core::Revision;
-use iosdb_store::{ChangeQuery, Codec, Cursor, ExecutionError, Keys, StampedEvent, encode_list};
+use iosdb_store::{ChangeQuery, ExecutionError, Keys};
 use std::collections::BTreeMap;
 
-pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Result<Exit, CommandError> {
-    let (from, to) = (arguments.from.revision(connection)?, moment::resolve(arguments.to, connection)?.map(Revision));
+pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, CommandError> {
+    let (from, to) = (arguments.from.revision(store)?, moment::resolve(arguments.to, store)?);
     if to.is_some_and(|to| to < from) {
         return Err(CommandError::new(Exit::Usage, "--from must be older than --to"));
     }
     let mut range_end = Vec::new();
     let keys = Keys::with_prefix(arguments.prefix.required(arguments.prefix_argument.as_ref())?, b"", &mut range_end);
-    let (first, last) = (Revision(from.0.saturating_add(1)), to.unwrap_or(Revision(u64::MAX)));
-    // Maps each key to one encoded event that sums up all changes of the key. This event is the last change, with
-    // `previous` taken from the first change.
-    let mut merged: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
-    let end = read_pages(connection, ChangeQuery { first, last, ..ChangeQuery::new(keys) }, |changes| {
-        for mut change in changes.iter().copied() {
-            let key = change.event.pair.key.to_vec();
-            if let Some(earlier) = merged.get(&key) {
-                change.event.previous = decode(earlier).event.previous;
+    let (first, mut last) = (Revision(from.0.saturating_add(1)), to.unwrap_or(Revision(u64::MAX)));
+    // The last change of each key, with `previous` taken from its first change.
+    let mut merged: BTreeMap<Vec<u8>, PastChange> = BTreeMap::new();
+    for page in store.changes(ChangeQuery { first, last, ..ChangeQuery::new(keys) }) {
+        let page = page?;
+        last = page.last;
+        for mut past in page.changes {
+            if let Some(earlier) = merged.remove(&past.change.key) {
+                past.change.previous = earlier.change.previous;
             }
-            let encoded = encode_list(&[change]);
-            merged.insert(key, encoded);
+            merged.insert(past.change.key.clone(), past);
         }
-        Ok(())
-    })?;
-    if to.unwrap_or(from) > end.last {
-        return Err(CommandError::new(
-            Exit::NotDone,
-            format!("not done: {}", ExecutionError::FutureRevision(end.last)),
-        ));
+    }
+    if to.unwrap_or(from) > last {
+        return Err(CommandError::new(Exit::NotDone, format!("not done: {}", ExecutionError::FutureRevision(last))));
     }
     let mut count = 0;
-    for change @ StampedEvent { event, stamp, .. } in merged.values().map(|encoded| decode(encoded)) {
-        let (old, new) = (event.previous.map(|pair| pair.value), (!event.deleted).then_some(event.pair.value));
+    for past @ PastChange { change, author, .. } in merged.values() {
+        let [old, new] = [&change.previous, &change.value].map(|value| value.as_ref().map(AsRef::as_ref));
         let verb = match (old, new) {
             _ if old == new => continue,
             (None, _) => "created",
@@ -55,20 +50,16 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Diff) -> Re
         };
         count += 1;
         if global.output == Some(Format::Json) {
-            line(to_json(&change))?;
+            line(to_json(past))?;
         } else {
-            let (key, time) = (cell(event.pair.key), time_text(stamp.time));
-            line(format_args!("{verb} {key}  revision {}  {time}  {}", event.revision, stamp.author))?;
+            let (key, time) = (cell(&change.key), time_text(past));
+            line(format_args!("{verb} {key}  revision {}  {time}  {author}", change.revision))?;
             data(changed_lines(old, new).as_bytes())?;
         }
     }
     let keys = if count == 1 { "key differs" } else { "keys differ" };
-    notice(format_args!("{count} {keys} between revisions {from} and {}", end.last));
+    notice(format_args!("{count} {keys} between revisions {from} and {last}"));
     Ok(Exit::Ok)
-}
-
-fn decode(encoded: &[u8]) -> StampedEvent<'_> {
-    StampedEvent::decode(&mut Cursor::new(encoded)).expect("this command has encoded the event itself")
 }
 
 /// Formats the old lines with `-` and the new lines with `+`. Leading and trailing lines that both values share are

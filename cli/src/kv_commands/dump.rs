@@ -2,24 +2,19 @@
 //!
 //! An import checks the whole file before it writes anything.
 
-use super::{
-    ask_until_results,
-    lists::{DELETE_BATCH_KEYS, Pages, delete_keys, found_in},
-    outcome_of, outcomes_of,
-};
+use super::lists::DELETE_BATCH_KEYS;
 use crate::{
     client_tls::tls,
-    connection::{Answer, Connection, endpoints},
+    connection::endpoints,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     temp_dir,
 };
-use bytes::Bytes;
-use iosdb_client::driver::find_cluster;
-use iosdb_core::{ClusterId, LeaseId, Revision, Span, service::Access};
+use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
+use iosdb_core::{ClusterId, LeaseId, Revision, Span};
 use iosdb_store::{
-    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, Reply, encode, encode_list,
+    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, encode, encode_list,
     files::export::{self, FORMAT},
 };
 use serde::Deserialize;
@@ -46,35 +41,26 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 // ---- Export.
 
 /// Prints all keys with a prefix, as they were at one revision.
-pub fn export(
-    connection: &mut Connection,
-    global: &Global,
-    prefix: &[u8],
-    at: Option<u64>,
-) -> Result<Exit, CommandError> {
+pub fn export(store: &Store, global: &Global, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
     let cluster = cluster.map_err(|error| CommandError::unreachable("", error))?;
-    export_of(cluster, connection, prefix, at)
+    export_of(cluster, store, prefix, at)
 }
 
 /// Like `export`, for a caller that already knows the cluster's id.
-pub fn export_of(
-    cluster: ClusterId,
-    connection: &mut Connection,
-    prefix: &[u8],
-    at: Option<u64>,
-) -> Result<Exit, CommandError> {
-    let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
+pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
     let (mut exported, mut omitted) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
     let mut has_started = false;
-    while let Some(reply) = pages.next(connection)? {
+    for page in store.range(prefix).at(at.unwrap_or_default()).pages(Part::Entries) {
+        let page = page?;
         let mut text = String::new();
         if !std::mem::replace(&mut has_started, true) {
-            text = export::first_line(cluster, pages.revision, prefix);
+            text = export::first_line(cluster, page.revision, prefix);
         }
-        for pair in found_in(&reply)?.pairs.items() {
-            match export_line(connection, pair, &mut ttls)? {
+        for (key, value) in &page.entries {
+            let pair = Pair { key, value: &value.bytes, metadata: value.metadata() };
+            match export_line(store, pair, &mut ttls)? {
                 Some(line) => {
                     text.push_str(&line);
                     exported += 1;
@@ -93,7 +79,7 @@ pub fn export_of(
 
 /// The export line for a key, or `None` if the key's lease has ended in the meantime.
 fn export_line(
-    connection: &mut Connection,
+    store: &Store,
     pair: Pair<'_>,
     ttls: &mut BTreeMap<LeaseId, Option<Span>>,
 ) -> Result<Option<String>, CommandError> {
@@ -103,25 +89,19 @@ fn export_line(
     }
     let ttl = match ttls.get(&lease) {
         Some(ttl) => *ttl,
-        None => *ttls.entry(lease).or_insert(ttl_of(connection, lease)?),
+        None => *ttls.entry(lease).or_insert(ttl_of(store, lease)?),
     };
     Ok(ttl.map(|ttl| export::line(pair, Some(ttl))))
 }
 
 /// The time to live of a lease, or `None` if it has ended.
-pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, CommandError> {
-    let answer = connection.ask(Access::Read, request(&[Operation::ShowLease { lease, keys: false }]))?;
-    if matches!(Reply::decode(&answer.reply), Ok(Reply::Refused(ExecutionError::LeaseNotFound(_)))) {
-        return Ok(None);
+pub(super) fn ttl_of(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
+    match store.execute(Operation::ShowLease { lease, keys: false }).map(|executed| executed.result) {
+        Ok(OperationResult::Lease(info)) => Ok(Some(info.ttl.into())),
+        Ok(_) => Err(StoreError::UnexpectedReply.into()),
+        Err(StoreError::Refused(ExecutionError::LeaseNotFound(_))) => Ok(None),
+        Err(error) => Err(error.into()),
     }
-    match outcome_of(&answer.reply)? {
-        OperationReply::Lease { ttl, .. } => Ok(Some(ttl)),
-        _ => Err(CommandError::new(Exit::Error, "invalid answer: not a lease")),
-    }
-}
-
-fn request(operations: &[Operation<'_>]) -> Bytes {
-    encode(operations).expect("a few operations are a valid request")
 }
 
 // ---- The export file.
@@ -321,12 +301,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 // ---- Import.
 
 /// Writes all keys of an export. With `replace`, also deletes all other keys under the export's prefix.
-pub fn import(
-    connection: &mut Connection,
-    global: &Global,
-    path: Option<&Path>,
-    replace: bool,
-) -> Result<Exit, CommandError> {
+pub fn import(store: &Store, global: &Global, path: Option<&Path>, replace: bool) -> Result<Exit, CommandError> {
     if path.is_none() && io::stdin().is_terminal() {
         return Err(CommandError::new(Exit::Usage, "give a file, pipe an export into this command, or use --etcd"));
     }
@@ -340,13 +315,13 @@ pub fn import(
     if longest > ALWAYS_ACCEPTED_BYTES {
         // Probe the member's `max_request_bytes` before writing anything. The limit applies to keys as well as values,
         // so it is enough to read a key that is as long as the longest key or value in the file.
-        connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
+        store.get(vec![0; longest]).map_err(|error| nothing_written(error.into()))?;
     }
     let total = reader.keys;
 
     let mut reader = Reader::open(&file, path)?;
     let (revision, leases) = (Revision(0), BTreeMap::new());
-    let mut import = Import { connection, written: 0, deleted: 0, has_lost_results: false, revision, leases };
+    let mut import = Import { store, written: 0, deleted: 0, has_lost_results: false, revision, leases };
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
@@ -379,7 +354,7 @@ fn nothing_written(mut error: CommandError) -> CommandError {
 }
 
 struct Import<'c> {
-    connection: &'c mut Connection,
+    store: &'c Store,
     written: u64,
     deleted: u64,
     /// Whether the results of a request were lost, so that `deleted` may be too low.
@@ -393,7 +368,7 @@ struct Import<'c> {
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
         // Raises the store's revision to that of the export, so that no revision of the export is reused.
-        self.send(&request(&[Operation::RaiseRevision { revision: reader.header.revision }]))?;
+        self.send(&encode_list(&[Operation::RaiseRevision { revision: reader.header.revision }]))?;
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
@@ -430,23 +405,22 @@ impl Import<'_> {
     /// Sends operations as one request. If a delete operation stopped at its limit of keys, deletes the rest of that
     /// operation's range afterwards.
     fn send(&mut self, batch: &[u8]) -> Result<(), CommandError> {
-        let answer = self.ask(&Bytes::copy_from_slice(batch))?;
+        let mut answer = self.store.send(batch.to_vec())?;
+        // The batch is idempotent, so it can be repeated to get results.
+        while answer.has_lost_results() {
+            self.has_lost_results = true;
+            answer = self.store.send(batch.to_vec())?;
+        }
         self.revision = answer.revision;
-        for (operation, outcome) in List::<Operation<'_>>::new(batch).items().zip(outcomes_of(&answer.reply)?) {
+        for (operation, outcome) in List::<Operation<'_>>::new(batch).items().zip(answer.outcomes()?) {
             if let (Operation::Delete { keys, .. }, OperationReply::Deleted(found)) = (operation, outcome) {
                 self.deleted += found.count;
                 if found.more {
-                    delete_keys(self.connection, keys, |count, _| self.deleted += count)?;
+                    self.store.select(keys).delete_in_batches(DELETE_BATCH_KEYS, |count, _| self.deleted += count)?;
                 }
             }
         }
         Ok(())
-    }
-
-    fn ask(&mut self, request: &Bytes) -> Result<Answer, CommandError> {
-        let (answer, were_results_lost) = ask_until_results(self.connection, Access::Write, request)?;
-        self.has_lost_results |= were_results_lost;
-        Ok(answer)
     }
 
     /// Grants or refreshes the leases that these entries need, so that each has its full TTL. The import uses a new
@@ -456,21 +430,17 @@ impl Import<'_> {
         let (file_leases, store_leases): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
         if !store_leases.is_empty() {
-            let leases = encode_list(&store_leases);
-            let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
-            let answer = self.ask(&refresh)?;
-            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected_answer()) };
-            for (lease, _) in file_leases.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO) {
+            let ttls = self.store.refresh_all(&store_leases)?;
+            for (lease, _) in file_leases.iter().zip(ttls).filter(|(_, ttl)| ttl.is_none()) {
                 self.leases.remove(lease);
             }
         }
         let missing: Vec<(LeaseId, Span)> =
             needed.into_iter().filter(|(lease, _)| !self.leases.contains_key(lease)).collect();
-        let grants = missing.iter().map(|(_, ttl)| request(&[Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }]));
-        let answers = self.connection.ask_all(Access::Write, grants)?;
-        for ((lease, _), answer) in missing.iter().zip(answers) {
-            let OperationReply::Granted { lease: granted, .. } = outcome_of(&answer.reply)? else {
-                return Err(unexpected_answer());
+        let grants = missing.iter().map(|(_, ttl)| Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }.into());
+        for ((lease, _), executed) in missing.iter().zip(self.store.execute_all(grants.collect())) {
+            let OperationResult::Granted { lease: granted, .. } = executed?.result else {
+                return Err(StoreError::UnexpectedReply.into());
             };
             self.leases.insert(*lease, granted);
         }
@@ -489,8 +459,4 @@ fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), Comma
         entries.push(entry);
     }
     Ok((entries, false))
-}
-
-pub(super) fn unexpected_answer() -> CommandError {
-    CommandError::new(Exit::Error, "invalid answer: it does not match the request")
 }

@@ -18,25 +18,22 @@ mod stream;
 pub use client::EtcdClient;
 pub use export::export;
 
-use super::{arguments::Etcd, ask_until_results, lists::found_in, outcome_of};
+use super::arguments::Etcd;
 use crate::{
-    connection::{Answer, Connection},
-    exit::{Cause, CommandError, Exit},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
 };
 use bytes::Bytes;
 use client::FIRST_KEY;
-use iosdb_core::{LeaseId, Revision, Span, Time, service::Access};
+use iosdb_client::{Executed, Part, Refusal, Store, StoreError, WhyNotDone};
+use iosdb_core::{LeaseId, Revision, Span, Time};
 use iosdb_gateway::{
     client::CallError,
     messages::mvccpb::{Event, KeyValue, event::EventType},
 };
-use iosdb_store::{
-    Codec, ExecutionError, Keys, Limits, List, OPERATIONS_MAX, Operation, OperationReply, Range, Reply, encode,
-    encode_list,
-};
+use iosdb_store::{Codec, ExecutionError, Keys, Limits, List, OPERATIONS_MAX, Operation};
 use serde_json::json;
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -93,6 +90,15 @@ impl From<CallError> for CopyError {
     }
 }
 
+impl From<StoreError> for CopyError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Refused(_) | StoreError::Invalid(_) | StoreError::UnexpectedReply => Self::Fatal(error.into()),
+            _ => Self::Unreachable(error.into()),
+        }
+    }
+}
+
 impl CopyError {
     fn into_command_error(self) -> CommandError {
         match self {
@@ -112,33 +118,27 @@ struct CopySummary {
 }
 
 struct Import<'c> {
-    connection: &'c mut Connection,
+    store: &'c Store,
     source: EtcdClient,
     /// The etcd leases that also exist in Ios, with their TTLs.
     leases: BTreeMap<LeaseId, Span>,
     /// When [`Self::sync_leases`] is next due.
     refresh_at: Time,
-    /// The latest revision of Ios.
+    /// The revision of Ios at its last comparison with etcd.
     revision: Revision,
 }
 
 /// Copies the etcd at `url` to Ios. The parameter `etcd` holds the TLS options.
-pub fn import(
-    connection: &mut Connection,
-    global: &Global,
-    url: &str,
-    etcd: &Etcd,
-    replace: bool,
-) -> Result<Exit, CommandError> {
+pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: bool) -> Result<Exit, CommandError> {
     let tls = stream::tls(url, etcd)?;
     let connect = || EtcdClient::connect(url, &tls, global.timeout).map_err(CopyError::from);
     let source = connect().map_err(CopyError::into_command_error)?;
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
-    let mut import = Import { connection, source, leases, refresh_at, revision };
+    let mut import = Import { store, source, leases, refresh_at, revision };
     import.begin(replace).map_err(CopyError::into_command_error)?;
     let with_advice = |error: CommandError| {
         let why = format!("{error}; to resume, repeat the command with --replace");
-        CommandError::new(error.exit, why)
+        CommandError { message: why, ..error }
     };
     let copied = import.copy_with_retries().map_err(|error| with_advice(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
@@ -203,9 +203,7 @@ fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(
 impl Import<'_> {
     /// Raises the revision of Ios, and compacts all lower revisions. Fails if Ios has keys and `replace` is not set.
     fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
-        let count_all = request(&[Operation::count(Keys::ALL)]);
-        let found = self.ask(Access::Read, count_all)?;
-        let keys = found_in(&found.reply).map_err(CopyError::Fatal)?.count;
+        let keys = self.store.range("").count()?;
         if keys > 0 && !replace {
             let why = format!(
                 "nothing was written: Ios has {keys} keys; to import anyway and delete the keys that etcd \
@@ -214,15 +212,9 @@ impl Import<'_> {
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
-        let raised = self.ask(Access::Write, request(&[Operation::RaiseRevision { revision }]))?;
-        // Ignore a refusal of the compaction: this revision might be compacted already.
-        self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
-    }
-
-    fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CopyError> {
-        let (answer, _) = ask_until_results(self.connection, access, &request).map_err(CopyError::Unreachable)?;
-        self.revision = answer.revision;
-        Ok(answer)
+        let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
+        // This revision might be compacted already.
+        ignore_refusal(self.store.compact(revision))
     }
 
     /// Copies, and retries a limited number of times if the copy turns out to be stale.
@@ -273,12 +265,10 @@ impl Import<'_> {
     /// One page of keys in Ios, from `from` up to but excluding `end`. Also returns the start of the next page, if any.
     fn ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
-        let answer = self.ask(Access::Read, request(&[Operation::Range(Range::new(keys))]))?;
-        let found = found_in(&answer.reply).map_err(CopyError::Fatal)?;
-        let to_bytes = |slice: &[u8]| answer.reply.slice_ref(slice);
-        let state = |value, lease| Some((to_bytes(value), lease));
-        let in_ios = found.pairs.items().map(|pair| (to_bytes(pair.key), state(pair.value, pair.metadata.lease)));
-        Ok((in_ios.collect(), found.more.then(|| to_bytes(found.next))))
+        let page = self.store.select(keys).pages(Part::Entries).next().expect("a range has at least one page")?;
+        self.revision = page.revision;
+        let in_ios = page.entries.into_iter().map(|(key, value)| (key.into(), Some((value.bytes.into(), value.lease))));
+        Ok((in_ios.collect(), page.next.map(Bytes::from)))
     }
 
     /// Watches etcd after `copied_revision`, and writes each change to Ios as it arrives.
@@ -346,17 +336,22 @@ impl Import<'_> {
 
     fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
         let batch = Bytes::from(batch);
-        let answer = self.ask(Access::Write, batch.clone()).map_err(|error| match error {
-            CopyError::Unreachable(error) if error.cause == Some(Cause::TooLarge) => too_large(&batch, &error),
-            error => error,
-        })?;
-        match Reply::decode(&answer.reply) {
-            Ok(Reply::Refused(ExecutionError::LeaseNotFound(lease))) => {
-                self.leases.remove(&lease);
-                Err(CopyError::Stale)
-            }
-            Ok(Reply::Refused(error)) => Err(CopyError::Fatal(CommandError::new(Exit::NotDone, error.to_string()))),
-            _ => Ok(()),
+        loop {
+            return match self.store.send(batch.clone()).and_then(|answer| answer.outcomes().map(drop)) {
+                Err(error @ StoreError::NotDone(WhyNotDone::Refused(Refusal::TooLarge { .. }))) => {
+                    Err(too_large(&batch, &error))
+                }
+                Err(StoreError::Refused(ExecutionError::LeaseNotFound(lease))) => {
+                    self.leases.remove(&lease);
+                    Err(CopyError::Stale)
+                }
+                Err(StoreError::Refused(error)) => {
+                    Err(CopyError::Fatal(CommandError::new(Exit::NotDone, error.to_string())))
+                }
+                // The batch is idempotent, so it can be repeated to get the whole reply.
+                Err(StoreError::ReplyLost(_)) => continue,
+                result => Ok(result?),
+            };
         }
     }
 
@@ -373,14 +368,9 @@ impl Import<'_> {
         self.grant(in_etcd.into_iter().collect())?;
         let lease_ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for chunk in lease_ids.chunks(REFRESH_BATCH_LEASES) {
-            let leases = encode_list(chunk);
-            let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
-            let answer = self.ask(Access::Write, refresh)?;
-            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
-                return Err(CopyError::Fatal(super::dump::unexpected_answer()));
-            };
+            let ttls = self.store.refresh_all(chunk)?;
             let ended: Vec<LeaseId> =
-                chunk.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO).map(|(lease, _)| *lease).collect();
+                chunk.iter().zip(ttls).filter(|(_, ttl)| ttl.is_none()).map(|(lease, _)| *lease).collect();
             if !ended.is_empty() {
                 ended.iter().for_each(|lease| _ = self.leases.remove(lease));
                 return Err(CopyError::Stale);
@@ -405,9 +395,9 @@ impl Import<'_> {
             return Ok(());
         }
         let ttls = self.source.ttls(&leases)?;
-        let grants = ttls.iter().map(|(lease, ttl)| request(&[Operation::Grant { lease: *lease, ttl: *ttl }]));
+        let grants = ttls.iter().map(|(lease, ttl)| Operation::Grant { lease: *lease, ttl: *ttl }.into());
         // Refusals are ignored: they mean that an interrupted import has already created the lease.
-        self.connection.ask_all(Access::Write, grants).map_err(CopyError::Unreachable)?;
+        self.store.execute_all(grants.collect()).into_iter().try_for_each(ignore_refusal)?;
         self.leases.extend(ttls);
         self.schedule_refresh();
         Ok(())
@@ -446,8 +436,11 @@ impl Import<'_> {
     }
 }
 
-fn request(operations: &[Operation<'_>]) -> Bytes {
-    encode(operations).expect("the operations form a valid request")
+fn ignore_refusal<T>(result: Result<T, StoreError>) -> Result<(), CopyError> {
+    match result {
+        Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// The smallest possible key after `key`.
@@ -465,7 +458,7 @@ fn revision_of(event: &Event) -> i64 {
 
 /// The error for a batch that the member refuses as too large. The message names the key of the largest key-value
 /// pair.
-fn too_large(batch: &[u8], refusal: &CommandError) -> CopyError {
+fn too_large(batch: &[u8], refusal: &StoreError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),
         Operation::Delete { keys, .. } => (keys.first(), 0),

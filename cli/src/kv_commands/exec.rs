@@ -2,7 +2,6 @@
 
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
-    connection::Connection,
     exit::{CommandError, Exit},
     options::Global,
     output::notice,
@@ -45,13 +44,16 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub fn new(global: &Global, command: &OsStr, connection: &Connection) -> Result<Self, CommandError> {
+    pub fn new(global: &Global, command: &OsStr) -> Result<Self, CommandError> {
         // The command may start a daemon, which must keep running.
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
-        let ((sender, events), waker) = (channel(), connection.client.waker());
-        // Errors are ignored: sending and waking fail only while `ios` is exiting.
-        let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));
+        let ((sender, events), watch_loop) = (channel(), std::thread::current());
+        let notify = Arc::new(move |event| {
+            // Sending fails only while `ios` is exiting.
+            let _ = sender.send(event);
+            watch_loop.unpark();
+        });
         let forward = notify.clone();
         signals::handle(&signals::FORWARDED, move |signal| forward(RunnerEvent::Signal(signal)))?;
         Ok(Self {

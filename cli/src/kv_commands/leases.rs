@@ -1,114 +1,81 @@
 //! `ios lease`: creates, refreshes, ends and shows leases.
 
-use super::{arguments::LeaseCommand, outcome_of, transactions};
+use super::{arguments::LeaseCommand, transactions::bytes_object};
 use crate::{
-    connection::{Answer, Connection},
+    connection::explain_timeout,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{cell, columns, data, line, notice},
     signals,
 };
+use iosdb_client::{Executed, LeaseInfo, OperationResult, Store, StoreError};
 use iosdb_core::{LeaseId, Span, Time};
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
-use serde_json::Value;
+use iosdb_store::{ExecutionError, Operation};
+use serde_json::{Value, json};
 
 /// The retry delay after a failed refresh. It is short, because most failures are timeouts, and after a timeout the
 /// lease may be about to expire.
 const RETRY_DELAY: Span = Span::millis(100);
 
-pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
+pub fn run(store: &Store, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
     let (subcommand, lease, operation) = match *command {
         LeaseCommand::Grant { ttl } => ("grant", LeaseId::NONE, Operation::Grant { lease: LeaseId::NONE, ttl }),
         LeaseCommand::Revoke { id } => ("revoke", id, Operation::Revoke { lease: id }),
         LeaseCommand::Show { id } => ("show", id, Operation::ShowLease { lease: id, keys: true }),
         LeaseCommand::Refresh { id } => {
-            refresh(connection, global, id)?;
+            refresh(store, global, id)?;
             return Ok(Exit::Ok);
         }
-        LeaseCommand::Keep { id } => return keep(connection, global, id),
-        LeaseCommand::Ls => return list(connection, global),
+        LeaseCommand::Keep { id } => return keep(store, global, id),
+        LeaseCommand::Ls => return list(store, global),
     };
-    let answer = ask(connection, operation)?;
-    print(global, subcommand, lease, operation, &answer)?;
-    super::show_final_revision(global, answer.revision);
+    let executed = store.execute(operation)?;
+    print(global, subcommand, lease, &executed)?;
+    super::show_final_revision(global, executed.revision);
     Ok(Exit::Ok)
 }
 
-/// Grants the lease that a following write will use. A failure is reported as "the write was not done".
-pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandError> {
-    let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl })
-        .map_err(CommandError::into_preparation_error)?;
-    match outcome_of(&answer.reply)? {
-        OperationReply::Granted { lease, .. } => Ok(lease),
-        _ => Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command")),
-    }
-}
-
-/// Sends a request with one operation. Fails if the operation's lease does not exist.
-pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, CommandError> {
-    let request = encode(&[operation]).expect("one operation is a valid request");
-    let answer = connection.ask(check(&request).expect("the request was just encoded"), request)?;
-    match Reply::decode(&answer.reply) {
-        Ok(Reply::Refused(error @ ExecutionError::LeaseNotFound(_))) => {
-            Err(CommandError::new(Exit::False, error.to_string()))
+/// Prints the result of an operation about one lease.
+fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed) -> Result<(), CommandError> {
+    let (text, mut object, table) = match &executed.result {
+        OperationResult::Granted { lease, ttl } => {
+            let (id, ttl) = (lease.to_string(), Span::from(*ttl));
+            let table = columns(&["LEASE", "TTL"], &[vec![id.clone(), ttl.to_string()]]);
+            (id.clone().into_bytes(), json!({"lease": id, "ttl_ns": ttl.0}), table)
         }
-        _ => Ok(answer),
-    }
-}
-
-/// Prints the answer to an operation about one lease.
-fn print(
-    global: &Global,
-    subcommand: &str,
-    lease: LeaseId,
-    operation: Operation<'_>,
-    answer: &Answer,
-) -> Result<(), CommandError> {
-    let outcome = outcome_of(&answer.reply)?;
+        OperationResult::Lease(LeaseInfo { ttl, remaining, keys }) => {
+            let (id, ttl, left_ns) = (lease.to_string(), Span::from(*ttl), Span::from(*remaining).0);
+            let left = Span::millis(left_ns / 1_000_000);
+            let text = [&[format!("{left} of {ttl} left").into_bytes()], &keys[..]].concat().join(&b'\n');
+            let objects: Value = keys.iter().map(|key| bytes_object("key", key)).collect();
+            let object = json!({"lease": id, "ttl_ns": ttl.0, "left_ns": left_ns, "keys": objects});
+            let cells: Vec<String> = keys.iter().map(|key| cell(key)).collect();
+            let row = vec![id, ttl.to_string(), left.to_string(), cells.join(" ")];
+            (text, object, columns(&["LEASE", "TTL", "LEFT", "KEYS"], &[row]))
+        }
+        _ => (b"OK".to_vec(), json!({}), columns(&["LEASE", "RESULT"], &[vec![lease.to_string(), "OK".to_owned()]])),
+    };
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple => {
-            let request = encode(&[operation]).expect("it was encoded before");
-            let text = format_reply(&request, &answer.reply).unwrap_or_else(|text| text);
-            data(&[&text[..], b"\n"].concat())
-        }
+        Format::Simple => data(&[&text[..], b"\n"].concat()),
         Format::Json => {
-            let mut object = transactions::result(&outcome);
             object["operation"] = format!("lease {subcommand}").into();
-            object["revision"] = answer.revision.0.into();
+            object["revision"] = executed.revision.0.into();
             line(object)
         }
-        Format::Table | Format::Wide => {
-            let (heading, row): (&[&str], _) = match outcome {
-                OperationReply::Granted { lease, ttl } => (&["LEASE", "TTL"], vec![lease.to_string(), ttl.to_string()]),
-                OperationReply::Lease { lease, ttl, left, keys } => {
-                    let left = Span::millis(left.0 / 1_000_000).to_string();
-                    let keys: Vec<String> = keys.items().map(cell).collect();
-                    (&["LEASE", "TTL", "LEFT", "KEYS"], vec![lease.to_string(), ttl.to_string(), left, keys.join(" ")])
-                }
-                _ => (&["LEASE", "RESULT"], vec![lease.to_string(), "OK".to_owned()]),
-            };
-            data(columns(heading, &[row]).as_bytes())
-        }
+        Format::Table | Format::Wide => data(table.as_bytes()),
     }
 }
 
 /// Refreshes a lease, then prints and returns its time to live.
-fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
-    let mut encoded_id = Vec::new();
-    lease.encode(&mut encoded_id);
-    let answer = ask(connection, Operation::Refresh { leases: List::new(&encoded_id) })?;
-    let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else {
-        return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
-    };
-    let Some(ttl) = ttls.items().next().filter(|ttl| *ttl > Span::ZERO) else {
-        return Err(CommandError::new(Exit::False, ExecutionError::LeaseNotFound(lease).to_string()));
-    };
+fn refresh(store: &Store, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
+    let ended = StoreError::Refused(ExecutionError::LeaseNotFound(lease));
+    let ttl = Span::from(store.refresh_all(&[lease])?[0].ok_or(ended)?);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(ttl)?,
         Format::Json => {
             let lease = lease.to_string();
-            line(serde_json::json!({"operation": "lease refresh", "lease": lease, "ttl_ns": ttl.0}))?;
+            line(json!({"operation": "lease refresh", "lease": lease, "ttl_ns": ttl.0}))?;
         }
         Format::Table | Format::Wide => {
             data(columns(&["LEASE", "TTL"], &[vec![lease.to_string(), ttl.to_string()]]).as_bytes())?;
@@ -118,20 +85,20 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
 }
 
 /// Refreshes a lease repeatedly, as long as it exists. Retries while the cluster is unreachable.
-fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
+fn keep(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_with_signal(signal))?;
     let mut clock = Clock::default();
     let mut sent_at = clock.now();
-    let mut refreshed_ttl = Some(refresh(connection, global, lease)?);
+    let mut refreshed_ttl = Some(refresh(store, global, lease)?);
     loop {
         let now = clock.now();
         #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
         std::thread::sleep(until(now, next_refresh(sent_at, refreshed_ttl, now)));
         sent_at = clock.now();
-        refreshed_ttl = match refresh(connection, global, lease) {
+        refreshed_ttl = match refresh(store, global, lease) {
             Ok(ttl) => Some(ttl),
             Err(error) if matches!(error.exit, Exit::NotDone | Exit::Unknown | Exit::Unreachable) => {
-                notice(format_args!("ios: {error}"));
+                notice(format_args!("ios: {}", explain_timeout(store, error)));
                 None
             }
             Err(error) => return Err(error),
@@ -145,25 +112,11 @@ fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
     refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))
 }
 
-/// Returns the ids of all leases.
-pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, CommandError> {
-    let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
-    while let Some(from) = next {
-        let answer = ask(connection, Operation::Leases { from })?;
-        let OperationReply::Leases { leases, more } = outcome_of(&answer.reply)? else {
-            return Err(CommandError::new(Exit::Error, "invalid answer: not a list"));
-        };
-        ids.extend(leases.items());
-        next = leases.items().last().filter(|_| more).and_then(|last| last.0.checked_add(1)).map(LeaseId);
-    }
-    Ok(ids)
-}
-
-fn list(connection: &mut Connection, global: &Global) -> Result<Exit, CommandError> {
-    let ids: Vec<String> = all(connection)?.iter().map(ToString::to_string).collect();
+fn list(store: &Store, global: &Global) -> Result<Exit, CommandError> {
+    let ids: Vec<String> = store.leases()?.iter().map(ToString::to_string).collect();
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => data(ids.iter().map(|id| format!("{id}\n")).collect::<String>().as_bytes())?,
-        Format::Json => line(serde_json::json!({"operation": "lease ls", "leases": Value::from(ids)}))?,
+        Format::Json => line(json!({"operation": "lease ls", "leases": Value::from(ids)}))?,
         Format::Table | Format::Wide => {
             let rows: Vec<Vec<String>> = ids.into_iter().map(|id| vec![id]).collect();
             data(columns(&["LEASE"], &rows).as_bytes())?;

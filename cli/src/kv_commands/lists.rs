@@ -1,69 +1,23 @@
 //! Commands on ranges of keys: `ios ls`, and `ios get`, `count` and `delete` with `--prefix`.
-//!
-//! A reply has a bounded size, so these commands paginate, and read all pages at the same revision.
 
-use super::{
-    PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair_row,
-};
+use super::{PAIR_HEADING, arguments::Selection, insert_bytes, insert_metadata, pair_row};
 use crate::{
-    connection::Connection,
     exit::{CommandError, Exit},
     moment::{self, Moment},
     options::{Format, Global},
     output::{aligned, cell, data, field, line, notice},
 };
-use bytes::Bytes;
-use iosdb_core::{Revision, service::Access};
-use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, encode, next_page};
+use iosdb_client::{Entry, Range, Store, StoreError};
+use iosdb_core::Revision;
+use iosdb_store::{Keys, Pair, Part};
 use serde_json::{Map, Value};
 
 /// Maximum number of keys in one delete request. The help text of `ios delete` quotes this number.
 pub(super) const DELETE_BATCH_KEYS: u32 = 1000;
 
-/// Reads a range of keys page by page.
-pub(super) struct Pages {
-    /// The request for the next page, or `None` after the last page.
-    next: Option<Bytes>,
-    /// The revision at which all pages are read. If no revision was requested, this is 0 until the first page arrives.
-    pub(super) revision: Revision,
-}
-
-impl Pages {
-    /// Pages of the keys under `prefix`, read at revision `at`, or at the current revision if `at` is `None`.
-    pub(super) fn new(prefix: &[u8], at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, CommandError> {
-        Self::of(Keys::with_prefix(prefix, b"", &mut Vec::new()), at, limit, part)
-    }
-
-    fn of(keys: Keys<'_>, at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, CommandError> {
-        let revision = Revision(at.unwrap_or(0));
-        let range = Range { at: revision, limit: limit.unwrap_or(u32::MAX), part, ..Range::new(keys) };
-        let request =
-            encode(&[Operation::Range(range)]).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-        Ok(Self { next: Some(request), revision })
-    }
-
-    /// Reads the next page, or returns `None` after the last one.
-    pub(super) fn next(&mut self, connection: &mut Connection) -> Result<Option<Bytes>, CommandError> {
-        let Some(request) = self.next.take() else { return Ok(None) };
-        let answer = connection.ask(Access::Read, request.clone())?;
-        if self.revision == Revision::default() {
-            self.revision = answer.revision;
-        }
-        self.next = next_page(&request, self.revision, &answer.reply);
-        Ok(Some(answer.reply))
-    }
-}
-
-pub(super) fn found_in(reply: &[u8]) -> Result<Found<'_>, CommandError> {
-    match outcome_of(reply)? {
-        OperationReply::Found(found) | OperationReply::Deleted(found) => Ok(found),
-        _ => Err(CommandError::new(Exit::Error, "invalid answer: not a list")),
-    }
-}
-
 /// Prints keys and values, each page as soon as it arrives.
 pub fn list(
-    connection: &mut Connection,
+    store: &Store,
     global: &Global,
     keys: Keys<'_>,
     &Selection { at, limit, keys_only, values_only }: &Selection,
@@ -72,65 +26,32 @@ pub fn list(
     if values_only && format != Format::Simple {
         return Err(CommandError::new(Exit::Usage, "--values-only needs --output simple"));
     }
-    let at = moment::resolve(at, connection)?;
-    let mut pages = Pages::of(keys, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
+    let range = store.select(keys).at(moment::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
-    let mut is_truncated = false;
-    while let Some(reply) = pages.next(connection)? {
-        let found = found_in(&reply)?;
-        data(&listing.page(found.pairs.items()))?;
-        is_truncated = found.more;
+    let (mut is_truncated, mut revision) = (false, Revision(0));
+    for page in range.pages(if keys_only { Part::Keys } else { Part::Entries }) {
+        let page = page?;
+        data(&listing.page(&page.entries))?;
+        (is_truncated, revision) = (page.next.is_some(), page.revision);
     }
-    data(&listing.end(is_truncated, pages.revision))?;
+    data(&listing.end(is_truncated, revision))?;
     if is_truncated {
         notice("more keys follow; raise --limit to see them");
     }
     Ok(Exit::Ok)
 }
 
-pub fn count(
-    connection: &mut Connection,
-    global: &Global,
-    prefix: &[u8],
-    at: Option<Moment>,
-) -> Result<Exit, CommandError> {
-    let mut pages = Pages::new(prefix, moment::resolve(at, connection)?, None, Part::Count)?;
-    let mut count = 0;
-    while let Some(reply) = pages.next(connection)? {
-        count += found_in(&reply)?.count;
-    }
-    print_number(global, "count", prefix, count, pages.revision)?;
+pub fn count(store: &Store, global: &Global, prefix: &[u8], at: Option<Moment>) -> Result<Exit, CommandError> {
+    let (count, revision) = count_keys(store.range(prefix).at(moment::resolve(at, store)?.unwrap_or_default()))?;
+    print_number(global, "count", prefix, count, revision)?;
     Ok(Exit::Ok)
 }
 
-/// Deletes `keys`, in several requests if necessary. `on_deleted` is called after each request, with the number of
-/// deleted keys and the revision.
-pub(super) fn delete_keys(
-    connection: &mut Connection,
-    keys: Keys<'_>,
-    mut on_deleted: impl FnMut(u64, Revision),
-) -> Result<Revision, CommandError> {
-    let request = encode(&[Operation::Delete { keys, limit: DELETE_BATCH_KEYS, previous: false }]);
-    let request = request.expect("one operation is a valid request");
-    loop {
-        let answer = connection.ask(Access::Write, request.clone())?;
-        let (count, more) = deleted_in(&answer.reply)?;
-        on_deleted(count, answer.revision);
-        if !more {
-            return Ok(answer.revision);
-        }
-    }
-}
-
-/// The number of keys that one request has deleted, and whether more keys remain to be deleted.
-pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
-    if has_lost_results(reply) {
-        // The reply to a retry lacks its results only if they were too large for the reply cache. The reply to a delete
-        // is that large only if it holds the key at which to continue. So the request must have deleted the maximum
-        // number of keys.
-        return Ok((DELETE_BATCH_KEYS.into(), true));
-    }
-    found_in(reply).map(|found| (found.count, found.more))
+/// The number of keys, and the revision at which they were counted.
+pub(super) fn count_keys(range: Range) -> Result<(u64, Revision), StoreError> {
+    range
+        .pages(Part::Count)
+        .try_fold((0, Revision(0)), |(sum, _), page| page.map(|page| (sum + page.count, page.revision)))
 }
 
 pub(super) fn print_number(
@@ -171,7 +92,8 @@ impl Listing {
         Self { format, keys_only, values_only: false, has_started: false, widths: [0; 5] }
     }
 
-    pub(super) fn page<'p>(&mut self, pairs: impl Iterator<Item = Pair<'p>>) -> Vec<u8> {
+    pub(super) fn page(&mut self, entries: &[Entry]) -> Vec<u8> {
+        let pairs = entries.iter().map(|(key, value)| Pair { key, value: &value.bytes, metadata: value.metadata() });
         let has_started = std::mem::replace(&mut self.has_started, true);
         match self.format {
             Format::Simple if self.values_only => {

@@ -4,33 +4,43 @@ use super::*;
 use arguments::{Prefix, Selection};
 use bytes::Bytes;
 use expect_test::{Expect, expect};
+use iosdb_client::Answer;
 use iosdb_core::{
     Index, Time,
-    service::{ApplyContext, BRIEF_REPLY_MAX, Service},
+    service::{ApplyContext, Service},
 };
-use iosdb_store::Store;
+use iosdb_store::encode_list;
 use lists::Listing;
 
-/// The answer to `request` from a store that holds `a` = `1` and a key that is not UTF-8.
-fn answer_to(request: &[u8]) -> Answer {
-    let mut store = Store::default();
-    let puts = [(&b"a"[..], &b"1"[..]), (b"b\xff", b"2")].map(|(key, value)| Operation::put(key, value));
+fn apply(state: &mut iosdb_store::Store, request: &[u8]) -> Answer {
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut reply = Vec::new();
-    for request in puts.iter().map(|put| encode(&[*put]).unwrap()).chain([Bytes::copy_from_slice(request)]) {
-        reply.clear();
-        store.apply(
-            &ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() },
-            &request,
-            &mut reply,
-        );
+    state.apply(&context, request, &mut reply);
+    Answer { revision: state.revision(), reply: reply.into() }
+}
+
+/// A store that holds `a` = `1` and a key that is not UTF-8.
+fn state() -> iosdb_store::Store {
+    let mut state = iosdb_store::Store::default();
+    for put in [Operation::put(b"a", b"1"), Operation::put(b"b\xff", b"2")] {
+        apply(&mut state, &encode_list(&[put]));
     }
-    Answer { revision: store.revision(), reply: Bytes::from(reply) }
+    state
 }
 
 /// Checks the output of a command.
 fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
-    let answer = answer_to(&request(command, &value_to_put(command).unwrap()).unwrap());
-    let printed = format_answer(command, &answer, form).unwrap();
+    let (result, revision) = match command {
+        KvCommand::Get { .. } | KvCommand::Exists { .. } | KvCommand::Count { .. } => {
+            execute(&Store::from_state(state()), command, &[]).unwrap()
+        }
+        _ => {
+            let request = Bytes::from(operation(command, &value_to_put(command).unwrap()));
+            let Executed { revision, result } = apply(&mut state(), &request).executed().unwrap();
+            (key_result(command, result).unwrap(), revision)
+        }
+    };
+    let printed = format_answer(command, &result, revision, form);
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
     expected.assert_eq(&format!("{}{notice}exit {}\n", String::from_utf8_lossy(&printed.text), printed.exit as u8));
 }
@@ -40,10 +50,8 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let mut listing = Listing::new(format, keys_only);
     let part = if keys_only { Part::Keys } else { Part::Entries };
     let pages = [(&b""[..], 1), (b"b", 9)].map(|(from, limit)| {
-        let range = Range { limit, part, ..Range::new(Keys::From(from)) };
-        let answer = answer_to(&encode(&[Operation::Range(range)]).unwrap());
-        let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("expected a list") };
-        listing.page(found.pairs.items())
+        let mut pages = Store::from_state(state()).select(Keys::From(from)).limit(limit).pages(part);
+        listing.page(&pages.next().unwrap().unwrap().entries)
     });
     expected.assert_eq(&String::from_utf8_lossy(&[pages.concat(), listing.end(false, Revision(3))].concat()));
 }
@@ -320,27 +328,4 @@ fn tables_have_a_heading() {
         exit 0
     "#]],
     );
-}
-
-#[test]
-fn brief_reply_to_a_delete_keeps_the_count_and_whether_keys_remain() {
-    let mut store = Store::default();
-    let mut execute = |operation: Operation<'_>| {
-        let (mut reply, mut brief) = (Vec::new(), Vec::new());
-        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        store.apply(&context, &encode(&[operation]).unwrap(), &mut reply);
-        store.write_brief_reply(&reply, &mut brief);
-        (reply, brief)
-    };
-    for number in 0..=lists::DELETE_BATCH_KEYS {
-        execute(Operation::put(format!("a key that is long enough {number}").as_bytes(), b""));
-    }
-    let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETE_BATCH_KEYS, previous: false };
-    let (reply, brief) = execute(delete);
-    assert!(reply.len() > BRIEF_REPLY_MAX, "this reply is so long that a retry may get only its brief form");
-    assert_eq!(lists::deleted_in(&reply), Ok((1000, true)));
-    assert_eq!(lists::deleted_in(&brief), Ok((1000, true)));
-    let (reply, _) = execute(delete);
-    assert!(reply.len() <= BRIEF_REPLY_MAX, "the last reply is so short that a retry gets it in full");
-    assert_eq!(lists::deleted_in(&reply), Ok((1, false)));
 }

@@ -1,24 +1,24 @@
 //! `ios txn`: runs one line of commands as one atomic request. The line has the syntax of the interactive client.
 
-use super::{has_changed, insert_bytes, insert_metadata, outcomes_of, show_final_revision, show_revision};
+use super::{insert_bytes, insert_metadata, outcome_error, show_final_revision, show_revision};
 use crate::{
-    connection::Connection,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line},
 };
+use iosdb_client::Store;
 use iosdb_core::service::Access;
 use iosdb_store::{List, OperationReply, Pair, text};
 use serde_json::{Map, Value, json};
 
-pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Result<Exit, CommandError> {
+pub fn run(store: &Store, global: &Global, input_line: &str) -> Result<Exit, CommandError> {
     let (access, request) =
         text::parse_line(input_line).map_err(|invalid| CommandError::new(Exit::Usage, invalid.to_string()))?;
     if access == Access::Write && global.read.is_some() {
         return Err(CommandError::new(Exit::Usage, "--read applies only to transactions that write nothing"));
     }
-    let answer = connection.ask(access, request.clone())?;
-    let outcomes = outcomes_of(&answer.reply)?;
+    let answer = store.send(request.clone())?;
+    let outcomes = answer.outcomes().map_err(outcome_error)?;
     match outcomes[..] {
         // The reply to a lease revocation does not say whether keys were deleted, so the revision is always shown.
         [OperationReply::Done] => show_final_revision(global, answer.revision),
@@ -43,13 +43,22 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
     data(&text).map(|()| exit)
 }
 
+fn has_changed(outcome: &OperationReply<'_>) -> bool {
+    match outcome {
+        OperationReply::Written { .. } | OperationReply::Number(_) | OperationReply::CreatedKey(_) => true,
+        OperationReply::Deleted(found) => found.count > 0,
+        OperationReply::Branch { outcomes, .. } => outcomes.iter().any(has_changed),
+        _ => false,
+    }
+}
+
 /// Whether the conditions of a transaction held. True for other operations, which have no conditions.
 fn conditions_held(outcome: &OperationReply<'_>) -> bool {
     !matches!(outcome, OperationReply::Branch { succeeded: false, .. })
 }
 
 /// The result of one operation as JSON.
-pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
+fn result(outcome: &OperationReply<'_>) -> Value {
     match outcome {
         OperationReply::Found(found) => json!({
             "count": found.count,
@@ -92,7 +101,7 @@ fn pair_to_json(pair: Pair<'_>) -> Value {
 }
 
 /// A JSON object with one field that holds `bytes`, as text or in hexadecimal.
-fn bytes_object(name: &str, bytes: &[u8]) -> Value {
+pub(super) fn bytes_object(name: &str, bytes: &[u8]) -> Value {
     let mut object = Map::new();
     insert_bytes(&mut object, name, bytes);
     Value::Object(object)

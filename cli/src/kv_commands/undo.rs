@@ -8,19 +8,14 @@ mod spool;
 
 use super::arguments::{Revert, Undo, UndoOptions};
 use crate::{
-    connection::{Answer, Connection},
     exit::{CommandError, Exit},
     moment::Moment,
     options::Global,
     output::notice,
 };
 use bytes::Bytes;
-use iosdb_core::{
-    Revision,
-    client::{Outcome, WhyNotDone},
-    message::Refusal,
-    service::Access,
-};
+use iosdb_client::{Answer, Store, StoreError};
+use iosdb_core::{Revision, client::WhyNotDone, message::Refusal};
 use iosdb_store::{
     ExecutionError, Keys, List, ReplyError,
     undo::{Applier, Merge, Planner, Scope, Side},
@@ -35,40 +30,40 @@ use std::{
 /// The command gives up on a request after this many timeouts in a row.
 const ATTEMPTS_MAX: u32 = 6;
 
-pub fn undo(connection: &mut Connection, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
+pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
     let Undo { revisions: (first, last), prefix, key, deleted, options } = arguments;
     let mut end = Vec::new();
     let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
     let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
     let scope = Scope { first: *first, last: *last, deletions_only: *deleted, with_leases: options.with_leases };
-    let plan = plan_from_history(connection, Planner::new(keys, scope)).map_err(|mut error| {
+    let plan = plan_from_history(store, Planner::new(keys, scope)).map_err(|mut error| {
         if keys == Keys::ALL && error.is_denial() {
             error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
         }
         error
     })?;
-    confirm_and_apply(connection, global, options, plan)
+    confirm_and_apply(store, global, options, plan)
 }
 
-pub fn revert(connection: &mut Connection, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
+pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
     if let Some(archive) = arguments.source.open()? {
-        let mut source = super::archived::connect(global, archive.state_at(Some(arguments.to))?)?;
-        return revert_from(connection, global, arguments, Some(&mut source), Revision(0));
+        let source = super::archived::client_of(archive.state_at(Some(arguments.to))?);
+        return revert_from(store, global, arguments, Some(&source), Revision(0));
     }
-    let at = arguments.to.revision(connection)?;
+    let at = arguments.to.revision(store)?;
     if at == Revision(0) {
         return Err(CommandError::new(Exit::Usage, "revisions begin at 1, which is the empty store"));
     }
-    revert_from(connection, global, arguments, None, at)
+    revert_from(store, global, arguments, None, at)
 }
 
 /// Reverts to revision `at` of `source`, a state restored from an archive. There, `Revision(0)` means the latest
 /// revision. If `source` is `None`, `at` is a revision of the cluster itself.
 fn revert_from(
-    connection: &mut Connection,
+    store: &Store,
     global: &Global,
     Revert { prefix, all, to, options, .. }: &Revert,
-    source: Option<&mut Connection>,
+    source: Option<&Store>,
     at: Revision,
 ) -> Result<Exit, CommandError> {
     let (prefix, mut end) = (prefix.as_deref().unwrap_or_default().as_bytes(), Vec::new());
@@ -77,22 +72,22 @@ fn revert_from(
     }
     let keys = Keys::with_prefix(prefix, b"", &mut end);
     let plan = match source {
-        Some(source) => plan_from_source(connection, source, Merge::new(keys, at, options.with_leases))?,
-        None => plan_from_history(connection, Planner::new(keys, Scope::after(at, options.with_leases)))?,
+        Some(source) => plan_from_source(store, source, Merge::new(keys, at, options.with_leases))?,
+        None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)))?,
     };
     if let Moment::Time(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
         // one after the mistake that is being reverted.
         notice(format_args!("to repeat or continue this revert, use --to {time}"));
     }
-    confirm_and_apply(connection, global, options, plan)
+    confirm_and_apply(store, global, options, plan)
 }
 
 /// Builds a plan from the cluster's own history.
-fn plan_from_history(connection: &mut Connection, mut planner: Planner) -> Result<Spool, CommandError> {
+fn plan_from_history(store: &Store, mut planner: Planner) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some(request) = planner.request() {
-        let answer = read(connection, &request, &plan)?;
+        let answer = read(store, &request, &plan)?;
         plan.push(planner.on_reply(answer.revision, &answer.reply).map_err(|error| match error {
             ReplyError::Refused(ExecutionError::Compacted(oldest)) => CommandError::new(
                 Exit::NotDone,
@@ -108,11 +103,7 @@ fn plan_from_history(connection: &mut Connection, mut planner: Planner) -> Resul
 }
 
 /// Builds a plan by comparing the keys of the cluster with those of `source`.
-fn plan_from_source(
-    cluster: &mut Connection,
-    source: &mut Connection,
-    mut merge: Merge,
-) -> Result<Spool, CommandError> {
+fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some((side, request)) = merge.request() {
         let answer = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
@@ -123,10 +114,10 @@ fn plan_from_source(
 
 /// Sends a read, and retries it after a timeout, so that the pages already in `plan` are not lost. While `plan` is
 /// still empty, a timeout fails at once.
-fn read(connection: &mut Connection, request: &Bytes, plan: &Spool) -> Result<Answer, CommandError> {
+fn read(store: &Store, request: &Bytes, plan: &Spool) -> Result<Answer, CommandError> {
     let mut failures = 0;
     loop {
-        match connection.ask(Access::Read, request.clone()).map_err(CommandError::into_preparation_error) {
+        match store.send(request.clone()).map_err(|error| CommandError::from(error).into_preparation_error()) {
             Err(error) if error.exit == Exit::Unreachable && !plan.is_empty() => count_failure(&mut failures, error)?,
             result => return result,
         }
@@ -143,12 +134,7 @@ fn count_failure(failures: &mut u32, error: CommandError) -> Result<(), CommandE
     Ok(())
 }
 
-fn confirm_and_apply(
-    connection: &mut Connection,
-    global: &Global,
-    options: &UndoOptions,
-    plan: Spool,
-) -> Result<Exit, CommandError> {
+fn confirm_and_apply(store: &Store, global: &Global, options: &UndoOptions, plan: Spool) -> Result<Exit, CommandError> {
     let mut report = Report::new(global, options);
     for page in plan.pages() {
         report.add_planned(List::new(&page?).items())?;
@@ -161,7 +147,7 @@ fn confirm_and_apply(
         report.begin_writing();
         for page in plan.pages() {
             let page = page.map_err(|error| report.interrupted(error))?;
-            let applier = apply(connection, global, &page).map_err(|error| report.interrupted(error))?;
+            let applier = apply(store, &page).map_err(|error| report.interrupted(error))?;
             report.add_applied(List::new(&page).items(), &applier)?;
         }
     }
@@ -181,21 +167,21 @@ fn confirm() -> Result<(), CommandError> {
     }
 }
 
-fn apply(connection: &mut Connection, global: &Global, page: &Bytes) -> Result<Applier, CommandError> {
+fn apply(store: &Store, page: &Bytes) -> Result<Applier, CommandError> {
     let (mut applier, mut failures) = (Applier::new(page), 0);
-    while let Some((access, request)) = applier.request() {
-        let outcome = connection.client.call(access, request, global.timeout);
-        match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
-            Outcome::Done { revision, reply } => {
+    while let Some((_, request)) = applier.request() {
+        match store.send(request) {
+            Ok(Answer { revision, reply }) => {
                 failures = 0;
                 applier.on_reply(revision, &reply)?;
             }
-            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::TooLarge { .. }) } => applier.on_too_large(),
-            Outcome::NotDone { why: why @ WhyNotDone::Deadline { .. } } => {
-                count_failure(&mut failures, CommandError::not_done(&why))?;
-            }
-            Outcome::NotDone { why } => return Err(CommandError::not_done(&why)),
-            Outcome::Unknown { why } => count_failure(&mut failures, CommandError::unknown(&why))?,
+            Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::TooLarge { .. }))) => applier.on_too_large(),
+            Err(
+                error @ (StoreError::NotDone(WhyNotDone::Deadline { .. })
+                | StoreError::Unreachable(_)
+                | StoreError::Unknown(_)),
+            ) => count_failure(&mut failures, error.into())?,
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(applier)

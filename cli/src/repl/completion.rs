@@ -1,9 +1,9 @@
 //! Tab completion in the interactive client: commands, their options, and the keys of the cluster.
 
-use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
+use crate::{arguments::Arguments, output::is_unprintable};
 use clap::{Command, CommandFactory};
-use iosdb_core::service::Access;
-use iosdb_store::{Keys, Operation, OperationReply, Part, Range, Reply, encode, text::VERBS};
+use iosdb_client::Store;
+use iosdb_store::{Keys, Part, text::VERBS};
 use rustyline::{
     Context, Helper,
     completion::Completer,
@@ -11,7 +11,7 @@ use rustyline::{
     hint::{Hinter, HistoryHinter},
     validate::Validator,
 };
-use std::{cell::RefCell, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 /// The maximum number of keys that one request asks for. A completion also stops sending requests once it has this many
 /// candidates.
@@ -27,22 +27,22 @@ pub struct LineHelper {
     /// The commands of `ios`.
     root: Command,
     /// A separate connection, used to look up keys.
-    connection: RefCell<Connection>,
+    store: Store,
     hinter: HistoryHinter,
 }
 
 impl LineHelper {
-    pub fn new(connection: Connection) -> Self {
+    pub fn new(store: Store) -> Self {
         let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
-        let (root, connection) = (Arguments::command(), RefCell::new(connection));
-        Self { verbs: verbs.chain(["help", "exit"]).collect(), root, connection, hinter: HistoryHinter::new() }
+        let root = Arguments::command();
+        Self { verbs: verbs.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
     }
 
     /// The completions of the word `partial`. `earlier_words` are the words before it in the same command.
     fn candidates(&self, earlier_words: &[String], partial: &str) -> BTreeSet<String> {
         let matching =
             |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(partial)).map(Into::into).collect();
-        let Self { root, connection, .. } = self;
+        let Self { root, store, .. } = self;
         let mut words = earlier_words.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
             return matching(subcommands(root).chain(self.verbs.iter().copied()).collect());
@@ -58,7 +58,7 @@ impl LineHelper {
             return options.filter(|option| option.starts_with(partial)).collect();
         }
         match is_key_next(command, words) {
-            true => keys(&mut connection.borrow_mut(), partial),
+            true => keys(store, partial),
             false => matching(subcommands(command).collect()),
         }
     }
@@ -95,10 +95,10 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
 /// The keys that begin with `partial`. Each key is cut off after the first slash that follows `partial`, and is quoted
 /// as the user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not
 /// answer.
-fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
+fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
-        let Some((keys, more)) = page(connection, partial.as_bytes(), &from) else { break };
+        let Some((keys, more)) = page(store, partial.as_bytes(), &from) else { break };
         for key in &keys {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
@@ -123,13 +123,10 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
 }
 
 /// One page of keys under `prefix`, starting at `from`. Also returns whether more keys follow.
-fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
-    let mut end = Vec::new();
-    let range = Range { limit: KEYS_MAX, part: Part::Keys, ..Range::new(Keys::with_prefix(prefix, from, &mut end)) };
-    let answer = connection.ask(Access::Read, encode(&[Operation::Range(range)]).ok()?).ok()?;
-    let Reply::Outcomes(outcomes) = Reply::decode(&answer.reply).ok()? else { return None };
-    let [OperationReply::Found(found)] = &outcomes[..] else { return None };
-    Some((found.pairs.items().map(|pair| pair.key.to_vec()).collect(), found.more))
+fn page(store: &Store, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
+    let range = store.select(Keys::with_prefix(prefix, from, &mut Vec::new())).limit(KEYS_MAX);
+    let page = range.pages(Part::Keys).next()?.ok()?;
+    Some((page.entries.into_iter().map(|(key, _)| key).collect(), page.next.is_some()))
 }
 
 /// A key as the user would type it, quoted if necessary. For a partial key, the closing quote is omitted.

@@ -3,13 +3,12 @@
 
 use super::{cell, format_size, is_json, table, with_bytes};
 use crate::{
-    connection::Connection,
+    connection::with_store,
     exit::{CommandError, Exit},
-    kv_commands::outcome_of,
     options::Global,
     output::{data, line},
 };
-use iosdb_core::service::Access;
+use iosdb_client::Store;
 use iosdb_store::{LARGEST_KEYS_MAX, Measure, Operation, OperationReply, SizeQuery, SizeRow, encode_list, levels};
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -30,11 +29,9 @@ struct Sums {
 }
 
 pub fn run(global: &Global, prefix: &[u8], depth: u8, rows_max: usize) -> Result<Exit, CommandError> {
-    let (mut connection, mut sums) = (Connection::open(global)?, Sums::default());
+    let mut sums = Sums::default();
     let measures = [Measure::Keys { depth }, Measure::History { depth }];
-    let scanned = measures.into_iter().try_for_each(|measure| sums.scan(&mut connection, prefix, measure));
-    connection.close();
-    scanned?;
+    with_store(global, |store| measures.into_iter().try_for_each(|measure| sums.scan(store, prefix, measure)))?;
     let mut prefixes = Vec::from_iter(sums.prefixes);
     prefixes.sort_by_key(|(_, size)| Reverse(size.bytes + size.history_bytes));
     let (shown, largest) = (prefixes.iter().take(rows_max), sums.largest.iter());
@@ -52,12 +49,12 @@ pub fn run(global: &Global, prefix: &[u8], depth: u8, rows_max: usize) -> Result
 }
 
 impl Sums {
-    fn scan(&mut self, connection: &mut Connection, prefix: &[u8], measure: Measure<'_>) -> Result<(), CommandError> {
+    fn scan(&mut self, store: &Store, prefix: &[u8], measure: Measure<'_>) -> Result<(), CommandError> {
         let mut next = Some(Vec::new());
         while let Some(cursor) = next {
             let query = SizeQuery { prefix, measure, cursor: &cursor, limit: u32::MAX };
-            let answer = connection.ask(Access::Read, encode_list(&[Operation::Sizes(query)]).into())?;
-            let OperationReply::Sizes(page) = outcome_of(&answer.reply)? else {
+            let answer = store.send(encode_list(&[Operation::Sizes(query)]))?;
+            let OperationReply::Sizes(page) = answer.outcome()? else {
                 return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
             };
             for row in page.rows.items() {

@@ -21,16 +21,15 @@ use iosdb::{
         report::{times_json, times_table},
         workload::{Length, Workload},
     },
-    connection::{self, Connection, client_options, resolve},
+    connection::{self, client_options, resolve},
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{data, line},
 };
 use iosdb_client::driver::{ask_status, find_cluster};
-use iosdb_core::{Span, service::Access};
+use iosdb_core::Span;
 use iosdb_harness::Addresses;
 use iosdb_server::{ClientLimits, Persistence, raise_file_limit};
-use iosdb_store::{Operation, encode};
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -157,12 +156,8 @@ fn run_on_cluster(
 
 /// Waits for a leader and writes the large value that the `deaf` connections request but never read.
 fn write_large_value(global: &Global) -> Result<(), CommandError> {
-    let put =
-        encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("the request is not too large");
-    let mut connection =
-        Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
-    connection.ask(Access::Write, put)?;
-    connection.close();
+    let global = Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() };
+    connection::with_store(&global, |store| Ok(store.put(LARGE_KEY, vec![b'x'; LARGE_VALUE_SIZE])?))?;
     Ok(())
 }
 

@@ -9,18 +9,13 @@ use super::{
     key_after, stream,
 };
 use crate::{
-    connection::Connection,
     exit::{CommandError, Exit},
-    kv_commands::{
-        arguments::Etcd,
-        dump::ttl_of,
-        leases,
-        lists::{Pages, found_in},
-    },
+    kv_commands::{arguments::Etcd, dump::ttl_of},
     options::{Format, Global},
     output::line,
 };
 use bytes::Bytes;
+use iosdb_client::Store;
 use iosdb_core::{LeaseId, Revision};
 use iosdb_gateway::messages::{
     etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
@@ -36,7 +31,7 @@ const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.
 pub fn export(
-    connection: &mut Connection,
+    store: &Store,
     global: &Global,
     url: &str,
     etcd_options: &Etcd,
@@ -49,7 +44,7 @@ pub fn export(
                    --replace";
         return Err(CommandError::new(Exit::NotDone, why));
     }
-    let mut export = Export { connection, etcd };
+    let mut export = Export { store, etcd };
     let Comparison { revision, keys, .. } = export.copy().map_err(|error| {
         let error = error.into_command_error();
         CommandError { message: format!("{error}; to resume, repeat the command with --replace"), ..error }
@@ -70,7 +65,7 @@ pub fn export(
 }
 
 struct Export<'c> {
-    connection: &'c mut Connection,
+    store: &'c Store,
     etcd: EtcdClient,
 }
 
@@ -100,7 +95,7 @@ impl Export<'_> {
             let comparison = self.make_equal()?;
             if !comparison.has_changed {
                 // Leases without keys are copied too, because clients may hold them.
-                let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
+                let leases = self.store.leases()?;
                 self.grant(leases.into_iter().collect())?;
                 return Ok(comparison);
             }
@@ -113,18 +108,20 @@ impl Export<'_> {
 
     /// One pass: compares etcd with Ios as it is now, and writes the differences to etcd.
     fn make_equal(&mut self) -> Result<Comparison, CopyError> {
-        let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(CopyError::Fatal)?;
+        let mut revision = Revision(0);
         let mut in_etcd = EtcdCursor { page: VecDeque::new(), next: Some(FIRST_KEY) };
         let (mut keys, mut has_changed) = (0, false);
-        while let Some(reply) = pages.next(self.connection).map_err(CopyError::Fatal)? {
+        for page in self.store.range("").pages(Part::Entries) {
+            let page = page?;
+            revision = page.revision;
             let mut puts = Vec::new();
-            for pair in found_in(&reply).map_err(CopyError::Fatal)?.pairs.items() {
+            for (key, value) in page.entries {
                 keys += 1;
-                has_changed |= self.delete_before(&mut in_etcd, Some(pair.key))?;
-                let lease = pair.metadata.lease.0.cast_signed();
-                let etcd_entry = in_etcd.page.pop_front_if(|etcd_entry| etcd_entry.key == pair.key);
-                if etcd_entry.is_none_or(|etcd_entry| etcd_entry.value != pair.value || etcd_entry.lease != lease) {
-                    let (key, value) = (reply.slice_ref(pair.key), reply.slice_ref(pair.value));
+                has_changed |= self.delete_before(&mut in_etcd, Some(&key))?;
+                let lease = value.lease.0.cast_signed();
+                let etcd_entry = in_etcd.page.pop_front_if(|etcd_entry| etcd_entry.key == key);
+                if etcd_entry.is_none_or(|etcd_entry| etcd_entry.value != value.bytes || etcd_entry.lease != lease) {
+                    let (key, value) = (key.into(), value.bytes.into());
                     puts.push(PutRequest { key, value, lease, ..Default::default() });
                 }
             }
@@ -144,7 +141,7 @@ impl Export<'_> {
             }
         }
         has_changed |= self.delete_before(&mut in_etcd, None)?;
-        Ok(Comparison { revision: pages.revision, keys, has_changed })
+        Ok(Comparison { revision, keys, has_changed })
     }
 
     /// Advances the cursor `in_etcd` to the key `end`, or past the last key if `end` is `None`. Deletes from etcd every
@@ -173,7 +170,7 @@ impl Export<'_> {
     fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
         let (mut grants, mut ended) = (Vec::new(), BTreeSet::new());
         for lease in leases {
-            match ttl_of(self.connection, lease).map_err(CopyError::Fatal)? {
+            match ttl_of(self.store, lease).map_err(CopyError::Fatal)? {
                 Some(ttl) => {
                     let ttl = ttl.0.div_ceil(1_000_000_000).cast_signed();
                     grants.push(LeaseGrantRequest { id: lease.0.cast_signed(), ttl });
