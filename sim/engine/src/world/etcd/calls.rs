@@ -3,7 +3,7 @@
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The client never
 //! retries a call, so a write that takes effect twice is a bug in the gateway.
 
-use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, tokens::is_denial, watches::Watches};
+use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, reason::Reason, watches::Watches};
 use crate::{
     choice::Stream,
     coverage::sometimes,
@@ -25,20 +25,6 @@ use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
-pub(super) const CALL_ENDED: &str = "the call has ended";
-pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// The errors which guarantee that the refused write never takes effect. Any call may fail with one of them.
-const REFUSALS: [&str; 6] = [
-    "etcdserver: no leader",
-    "etcdserver: too many requests",
-    "etcdserver: rpc not supported for learner",
-    NO_SPACE,
-    TOO_LARGE,
-    CORRUPT,
-];
 
 /// The result of a check: the text of the violation, if there is one.
 pub(super) type Verdict = Result<(), String>;
@@ -47,34 +33,41 @@ pub(super) type Verdict = Result<(), String>;
 #[derive(Clone, Debug)]
 pub(super) enum Failure {
     /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
-    Refused(String),
+    Refused(Reason, String),
     /// The call has timed out or lost its connection, or its stream has ended.
-    Unknown(String),
+    Unknown(Reason, String),
     /// An error specific to the request. The error is a violation unless the call's check can explain it.
-    Error(String),
+    Error(Reason, String),
 }
 
 impl Failure {
     fn of(CallError { code, text }: CallError) -> Self {
-        match code {
-            _ if REFUSALS.contains(&text.as_str()) => Self::Refused(text),
-            _ if is_denial(&text) => Self::Refused(text),
-            Code::Unavailable => Self::Unknown(text),
-            _ => Self::Error(text),
+        match Reason::of(&text) {
+            reason if reason.is_refusal() => Self::Refused(reason, text),
+            reason if code == Code::Unavailable => Self::Unknown(reason, text),
+            reason => Self::Error(reason, text),
         }
+    }
+
+    fn call_ended() -> Self {
+        Self::Unknown(Reason::CallEnded, "the call has ended".into())
+    }
+
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Refused(reason, _) if reason.is_denial())
     }
 
     /// Accepts `Refused` and `Unknown`, which can happen to any call.
     pub fn check(&self) -> Verdict {
         match self {
-            Self::Error(text) => Err(format!("the error {text:?} has no cause")),
-            Self::Refused(_) | Self::Unknown(_) => Ok(()),
+            Self::Error(_, text) => Err(format!("the error {text:?} has no cause")),
+            Self::Refused(..) | Self::Unknown(..) => Ok(()),
         }
     }
 
-    /// Whether this is an `Error` and its text ends with `suffix`.
-    pub fn is(&self, suffix: &str) -> bool {
-        matches!(self, Self::Error(text) if text.ends_with(suffix))
+    /// Whether this is an `Error` with this reason.
+    pub fn is(&self, reason: Reason) -> bool {
+        matches!(self, Self::Error(actual, _) if *actual == reason)
     }
 }
 
@@ -224,7 +217,8 @@ impl World {
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let is_stream = method.is_stream;
         let check = move |world: &mut World, context: &Context, reply: Result<Bytes, Failure>| {
-            let reply = reply.and_then(|bytes| R::decode(bytes).map_err(|error| Failure::Error(error.to_string())));
+            let reply = reply
+                .and_then(|bytes| R::decode(bytes).map_err(|error| Failure::Error(Reason::Other, error.to_string())));
             if world.listener.is_some() {
                 world.trace_reply(context, is_stream, reply.as_ref().map(|reply| brief(reply)));
             }
@@ -311,8 +305,8 @@ impl World {
         let (outcome, text) = match reply {
             Ok(text) if is_stream => return self.trace_claim(client, "etcd", || format!("receives {text}")),
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
-            Err(Failure::Refused(text) | Failure::Error(text)) => (Outcome::NotDone, text.clone()),
-            Err(Failure::Unknown(text)) => (Outcome::Unknown, text.clone()),
+            Err(Failure::Refused(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
+            Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),
         };
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }
@@ -342,8 +336,7 @@ impl World {
                 continue;
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
-            let is_unavailable =
-                matches!(&reply, Err(Failure::Refused(text) | Failure::Unknown(text)) if text != CALL_ENDED);
+            let is_unavailable = matches!(&reply, Err(Failure::Refused(reason, _) | Failure::Unknown(reason, _)) if *reason != Reason::CallEnded);
             should_disconnect |= is_unavailable && (self.phase != Phase::Safety || self.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
         }
@@ -389,12 +382,14 @@ impl World {
         };
         match reply {
             Poll::Ready(Ok(Some(message))) => Some(Ok(message)),
-            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::Unknown(CALL_ENDED.into()))),
-            Poll::Ready(Ok(None)) => Some(Err(Failure::Error("the call ends without a reply".into()))),
+            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::call_ended())),
+            Poll::Ready(Ok(None)) => Some(Err(Failure::Error(Reason::Other, "the call ends without a reply".into()))),
             Poll::Ready(Err(error)) => Some(Err(Failure::of(error))),
             Poll::Pending if call.deadline.is_none_or(|at| at > self.queue.now()) => None,
-            Poll::Pending if call.method.timeout == Timeout::Usual => Some(Err(Failure::Unknown("timeout".into()))),
-            Poll::Pending => Some(Err(Failure::Unknown(CALL_ENDED.into()))),
+            Poll::Pending if call.method.timeout == Timeout::Usual => {
+                Some(Err(Failure::Unknown(Reason::Other, "timeout".into())))
+            }
+            Poll::Pending => Some(Err(Failure::call_ended())),
         }
     }
 
@@ -406,20 +401,20 @@ impl World {
             let call = self.etcd_client(client).calls.remove(call_index);
             self.drop_call(call);
         }
-        if matches!(reply, Ok(_) | Err(Failure::Error(_))) {
+        if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
             self.outcome.checks.count(oracle);
             self.outcome.marks.record_method(context.path);
             self.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
-        if let Err(Failure::Refused(text)) = &reply {
+        if let Err(Failure::Refused(reason, _)) = reply {
             let has_only_quota = self.scenario.may_refuse_puts() && !self.scenario.workload.alarms;
-            sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && text == NO_SPACE);
-            sometimes!(self.outcome, EtcdCorruptAlarm, text == CORRUPT);
-            if text == CORRUPT {
+            sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && reason == Reason::NoSpace);
+            sometimes!(self.outcome, EtcdCorruptAlarm, reason == Reason::Corrupt);
+            if reason == Reason::Corrupt {
                 self.check_corrupt_alarm_was_active(&context);
             }
         }
-        let is_denied = matches!(&reply, Err(Failure::Refused(text)) if is_denial(text));
+        let is_denied = reply.as_ref().is_err_and(Failure::is_denial);
         // In a run with users, every client except the administrator is a tenant. Only a tenant may be denied.
         let rights_verdict = match self.is_tenant(client) {
             true => self.check_etcd_rights(&context, reply.as_ref().err()),
@@ -480,7 +475,11 @@ impl World {
         self.close_etcd_connection(connection, true);
         let is_grpc = |call: &Call| matches!(call.transport, Transport::Grpc(_));
         while let Some(call_index) = self.etcd_client(client).calls.iter().position(is_grpc) {
-            self.handle_reply(client, call_index, Err(Failure::Unknown("the connection is closed".into())));
+            self.handle_reply(
+                client,
+                call_index,
+                Err(Failure::Unknown(Reason::Other, "the connection is closed".into())),
+            );
         }
         self.wake_etcd_client(client);
     }

@@ -8,9 +8,10 @@
 //!   is executed in order, so a later call cannot take effect before those revisions.
 
 use super::{
-    calls::{CALL_ENDED, Context, Failure, Method, TOO_LARGE, Verdict, brief},
+    calls::{Context, Failure, Method, Verdict, brief},
     ensure,
     model::{Execution, entry_of},
+    reason::Reason,
     unusual::{check_rejected, make_unusual},
 };
 use crate::{
@@ -34,9 +35,6 @@ use std::{cell::RefCell, rc::Rc};
 
 /// The number of keys that random calls write.
 const KEY_COUNT: u64 = 5;
-const COMPACTED: &str = "required revision has been compacted";
-const FUTURE_REVISION: &str = "required revision is a future revision";
-pub(super) const REPLY_TOO_LONG: &str = "set a limit to read fewer keys at once";
 
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
@@ -237,7 +235,7 @@ impl World {
         let check = move |world: &mut World, context: &Context, reply: Result<RangeStreamResponse, Failure>| {
             let mut chunk = match reply {
                 Ok(reply) => reply.range_response.ok_or("a chunk is empty")?,
-                Err(Failure::Unknown(text)) if text == CALL_ENDED && pairs.borrow().is_none() => return Ok(()),
+                Err(Failure::Unknown(Reason::CallEnded, _)) if pairs.borrow().is_none() => return Ok(()),
                 Err(failure) => return world.check_kv_failure(context, &request, &failure),
             };
             let mut kvs = pairs.take().ok_or("a chunk follows the last one")?;
@@ -367,35 +365,41 @@ impl World {
             _ if has_installed => oldest_allowed,
             _ => i64::MAX,
         };
-        let is_too_large = matches!(failure, Failure::Refused(text) if text == TOO_LARGE);
+        let is_too_large = matches!(failure, Failure::Refused(Reason::TooLarge, _));
         ensure!(
             !is_too_large || !matches!(request, Request::RequestRange(_)),
             "a range is refused as too large, instead of being read in pages"
         );
         for leaf in leaves(request) {
             match leaf {
-                Request::RequestRange(_) if failure.is(REPLY_TOO_LONG) && self.limits_etcd_replies() => return Ok(()),
+                Request::RequestRange(_) if failure.is(Reason::ReplyTooLong) && self.limits_etcd_replies() => {
+                    return Ok(());
+                }
                 Request::RequestRange(range)
-                    if failure.is(COMPACTED) && oldest_revision_read(range.revision) < self.etcd.compacted =>
+                    if failure.is(Reason::Compacted) && oldest_revision_read(range.revision) < self.etcd.compacted =>
                 {
                     self.outcome.marks.insert(Mark::EtcdReadCompacted);
                     return Ok(());
                 }
                 // In a transaction, etcd compares a negative revision with the compacted revision (initially -1).
                 Request::RequestRange(range @ RangeRequest { revision: ..0, .. })
-                    if failure.is(COMPACTED)
+                    if failure.is(Reason::Compacted)
                         && matches!(request, Request::RequestTxn(_))
                         && (range.revision < -1 || self.etcd.compacted > 0) =>
                 {
                     return Ok(());
                 }
-                Request::RequestRange(range) if failure.is(FUTURE_REVISION) && range.revision > oldest_allowed => {
+                Request::RequestRange(range)
+                    if failure.is(Reason::FutureRevision) && range.revision > oldest_allowed =>
+                {
                     return Ok(());
                 }
-                Request::RequestPut(put) if failure.is("requested lease not found") && put.lease != 0 => {
+                Request::RequestPut(put) if failure.is(Reason::LeaseNotFound) && put.lease != 0 => {
                     return self.check_lease_ended(put.lease);
                 }
-                Request::RequestPut(put) if failure.is("key not found") && (put.ignore_value || put.ignore_lease) => {
+                Request::RequestPut(put)
+                    if failure.is(Reason::KeyNotFound) && (put.ignore_value || put.ignore_lease) =>
+                {
                     let is_missing = |at| self.etcd.revisions.entries(&put.key, b"", at).next().is_none();
                     if (context.executed..=self.executed_revision()).any(is_missing) {
                         return Ok(());
@@ -420,8 +424,8 @@ impl World {
                     ensure!(revision <= world.etcd.compacted, "revision {revision} is not compacted");
                     context.check_fresh(revision_of(reply.header)?)
                 }
-                Err(failure) if failure.is(COMPACTED) && revision <= world.etcd.compacted => Ok(()),
-                Err(failure) if failure.is(FUTURE_REVISION) && revision > context.executed => Ok(()),
+                Err(failure) if failure.is(Reason::Compacted) && revision <= world.etcd.compacted => Ok(()),
+                Err(failure) if failure.is(Reason::FutureRevision) && revision > context.executed => Ok(()),
                 Err(failure) => failure.check(),
             },
         );

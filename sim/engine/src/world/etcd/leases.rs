@@ -12,9 +12,10 @@
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
     ensure,
-    kv::{REPLY_TOO_LONG, revision_of},
+    kv::revision_of,
     model::entry_of,
     or_check_failure,
+    reason::Reason,
 };
 use crate::{
     coverage::Mark,
@@ -49,7 +50,6 @@ const SKEW_MAX_PPM: u32 = 5000;
 const NAME: &str = "etcd/queue";
 /// The start and the end of the range of keys in the queue.
 const QUEUE: (&[u8], &[u8]) = (b"etcd/queue/", b"etcd/queue0");
-const NOT_FOUND: &str = "requested lease not found";
 
 /// What the simulator knows about a lease.
 #[derive(Default)]
@@ -169,7 +169,7 @@ impl World {
         self.lease(id).is_revocation_sent = true;
         let request = LeaseRevokeRequest { id };
         self.call(client, method("/etcdserverpb.Lease/LeaseRevoke"), &[request], move |world, context, reply| {
-            if !reply.as_ref().is_err_and(|failure| failure.is(NOT_FOUND)) {
+            if !reply.as_ref().is_err_and(|failure| failure.is(Reason::LeaseNotFound)) {
                 let reply: LeaseRevokeResponse = or_check_failure!(reply);
                 world.check_lease_exists(context, id)?;
                 let keys = world.keys_of_lease(id, revision_of(reply.header)?);
@@ -205,7 +205,8 @@ impl World {
             method("/etcdserverpb.Lease/LeaseLeases"),
             &[LeaseLeasesRequest {}],
             |world, context, reply| {
-                if world.limits_etcd_replies() && reply.as_ref().is_err_and(|failure| failure.is(REPLY_TOO_LONG)) {
+                if world.limits_etcd_replies() && reply.as_ref().is_err_and(|failure| failure.is(Reason::ReplyTooLong))
+                {
                     return Ok(());
                 }
                 let reply: LeaseLeasesResponse = or_check_failure!(reply);
@@ -292,7 +293,7 @@ impl World {
     }
 
     fn check_contender_failure(&mut self, lease: i64, failure: &Failure) -> Verdict {
-        if !failure.is(NOT_FOUND) && !failure.is("session is expired") {
+        if !failure.is(Reason::LeaseNotFound) && !failure.is(Reason::SessionExpired) {
             return failure.check();
         }
         self.outcome.marks.insert(Mark::EtcdWaiterExpired);
@@ -334,7 +335,7 @@ impl World {
         let value = self.etcd_client(client).unique_value(client);
         let request = ProclaimRequest { leader: Some(leader.clone()), value: value.clone() };
         self.call(client, method("/v3electionpb.Election/Proclaim"), &[request], move |world, _, reply| {
-            if reply.as_ref().is_err_and(|failure| failure.is("election: not leader")) {
+            if reply.as_ref().is_err_and(|failure| failure.is(Reason::NotElected)) {
                 ensure!(
                     !world.key_exists_at(&leader, world.executed_revision()),
                     "a proclamation is refused although the leader's key still exists"
@@ -367,7 +368,7 @@ impl World {
         let request = LeaderRequest { name: NAME.into() };
         self.call(client, method("/v3electionpb.Election/Leader"), &[request], |world, context, reply| match reply {
             Ok(reply) => world.check_leader(context, &reply),
-            Err(failure) if failure.is("election: no leader") => {
+            Err(failure) if failure.is(Reason::NobodyElected) => {
                 let was_empty =
                     (context.executed..=world.executed_revision()).any(|at| world.head_of_queue(at).is_none());
                 if was_empty { Ok(()) } else { failure.check() }

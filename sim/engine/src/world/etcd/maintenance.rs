@@ -8,6 +8,7 @@ use super::{
     ensure,
     kv::revision_of,
     or_check_failure,
+    reason::Reason,
 };
 use crate::{choice::Stream, coverage::Mark, subject::Random, world::World};
 use iosdb_core::{Epoch, NodeId, NodeSet, Span};
@@ -23,7 +24,6 @@ use std::{cell::Cell, fmt::Debug};
 const CHANGE_TIMEOUT: Span = Span::secs(5);
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
-const NO_SNAPSHOTS: &str = "can take no snapshot, because its disk is full or it keeps no journal";
 /// Methods that take an empty request. Only the header of their reply is checked.
 const SIMPLE_METHODS: [&str; 5] = [
     "/etcdserverpb.Maintenance/Defragment",
@@ -64,7 +64,7 @@ impl World {
             9 => self.call(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], accept),
             10 => self.call(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], |world, _, reply| {
                 // The gateway reads all pages at the first page's revision, which may be compacted meanwhile.
-                if reply.as_ref().is_err_and(|failure| failure.is("compacted")) && world.etcd.compacted > 0 {
+                if reply.as_ref().is_err_and(|failure| failure.is(Reason::Compacted)) && world.etcd.compacted > 0 {
                     return Ok(());
                 }
                 let HashResponse { header, hash } = or_check_failure!(reply);
@@ -82,7 +82,7 @@ impl World {
     fn call_expecting_refusal(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call(client, Method::unary(path), &[request], |_, _, reply| match reply {
             Ok(()) => Err("a request to change an unknown member has succeeded".to_owned()),
-            Err(Failure::Error(text)) if text.contains("member not found") || text.contains("no new member") => Ok(()),
+            Err(Failure::Error(Reason::UnknownMember, _)) => Ok(()),
             Err(failure) => failure.check(),
         });
     }
@@ -167,7 +167,7 @@ impl World {
     fn call_status(&mut self, client: u8) {
         self.call(client, Method::unary("/etcdserverpb.Maintenance/Status"), &[()], |world, _, reply| {
             let status: StatusResponse = or_check_failure!(reply);
-            let reports_no_leader = status.errors.iter().any(|error| error.ends_with("no leader"));
+            let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
             let is_valid_leader = status.leader <= u64::from(world.scenario.cluster.nodes);
             ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
             Ok(())
@@ -181,7 +181,7 @@ impl World {
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
             // Accept `NO_SNAPSHOTS` if the disk was ever full: the member notices free space only at its next retry.
             let may_be_full = world.processes[usize::from(context.node.0)].has_run_out_of_space;
-            if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(NO_SNAPSHOTS)) {
+            if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(Reason::NoSnapshots)) {
                 return Ok(());
             }
             let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
@@ -197,8 +197,8 @@ impl World {
                 ensure!(hash_revision == revision, "revision {hash_revision} is hashed instead of {revision}");
                 world.check_hash(revision, hash)
             }
-            Err(failure) if failure.is("future revision") => Ok(()),
-            Err(failure) if failure.is("compacted") && revision < world.etcd.compacted => Ok(()),
+            Err(failure) if failure.is(Reason::FutureRevision) => Ok(()),
+            Err(failure) if failure.is(Reason::Compacted) && revision < world.etcd.compacted => Ok(()),
             Err(failure) => failure.check(),
         });
     }

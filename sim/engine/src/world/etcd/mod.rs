@@ -30,6 +30,7 @@ mod leases;
 mod maintenance;
 mod model;
 mod operations;
+mod reason;
 mod tokens;
 mod unusual;
 mod watches;

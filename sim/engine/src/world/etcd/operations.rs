@@ -4,7 +4,6 @@
 use super::{
     calls::{Failure, Method, Timeout},
     kv::equals,
-    tokens::is_denial,
 };
 use crate::{
     outcome::Counter,
@@ -150,16 +149,17 @@ impl World {
     fn end_etcd_operation(&mut self, position: usize, reply: Result<(i64, Response), Failure>) {
         let OperationRecord { client, number, origin, .. } = self.records[position];
         self.clients[usize::from(client)].pending.retain(|other| *other != position);
+        let is_denied = reply.as_ref().is_err_and(Failure::is_denial);
         let (counter, outcome, why) = match reply {
             Ok((revision, response)) => {
                 let outcome = outcome_of(&self.history.operations()[position].request, revision, &response);
                 (Counter::Answered, self.change_log.without_other_workloads(outcome), None)
             }
-            Err(Failure::Refused(why) | Failure::Error(why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
-            Err(Failure::Unknown(why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
+            Err(Failure::Refused(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
+            Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.outcome.counters.count(counter);
-        let needs_no_retry = counter == Counter::Answered || why.as_deref().is_some_and(is_denial);
+        let needs_no_retry = counter == Counter::Answered || is_denied;
         if self.listener.is_some() {
             self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }

@@ -9,6 +9,7 @@
 use super::{
     calls::{Context, Failure, Method, Verdict},
     ensure,
+    reason::Reason,
 };
 use crate::{
     oracle::Oracle,
@@ -24,13 +25,6 @@ use iosdb_gateway::{
 };
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
-const NO_USER: &str = "etcdserver: user name is empty";
-const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-
-/// Whether an error message, or a watch's cancel reason, reports a denial.
-pub(super) fn is_denial(text: &str) -> bool {
-    [NO_USER, INVALID_TOKEN, "etcdserver: permission denied"].iter().any(|denial| text.ends_with(denial))
-}
 
 /// The right that a method needs. `None` unless the gateway itself checks that right.
 fn right_of(path: &str) -> Option<Right> {
@@ -72,7 +66,7 @@ impl World {
                 let is_allowed = states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok());
                 ensure!(is_allowed, "the call succeeds without the right {right:?}");
             }
-            Some(Failure::Refused(text)) if text == NO_USER || text == INVALID_TOKEN => {
+            Some(Failure::Refused(Reason::NoUser | Reason::InvalidToken, text)) => {
                 let is_valid =
                     context.token.is_some_and(|at| model.model.state().has_token(users::user_of(client), at));
                 ensure!(!is_valid, "a valid token is refused: {text}");
@@ -99,7 +93,7 @@ impl World {
                     world.etcd_client(client).token = Some((token, Index(index.ok_or("a token has no log index")?)));
                     Ok(())
                 }
-                Err(failure) if failure.is("invalid user ID or password") || failure.is("is not enabled") => Ok(()),
+                Err(failure) if failure.is(Reason::WrongPassword) || failure.is(Reason::AuthNotEnabled) => Ok(()),
                 Err(failure) => failure.check(),
             }
         });

@@ -4,7 +4,10 @@
 //! At most one part of a request is changed, so the expected error does not depend on the order in which the gateway
 //! validates the parts.
 
-use super::calls::{Context, Failure, Method, Verdict};
+use super::{
+    calls::{Context, Failure, Method, Verdict},
+    reason::Reason,
+};
 use crate::{subject::Random, world::World};
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
@@ -14,10 +17,9 @@ use iosdb_gateway::messages::etcdserverpb::{
 
 /// A number that none of etcd's enums uses.
 const UNKNOWN_VARIANT: i32 = 9;
-const EMPTY_KEY: &str = "key is not provided";
 
-/// The suffix of the expected error message, if the mutation has made the request invalid.
-type Rejection = Option<&'static str>;
+/// The expected error, if the mutation has made the request invalid.
+type Rejection = Option<Reason>;
 
 /// Mutates one part of a valid request. Returns the expected error, if the request is now invalid.
 pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Rejection {
@@ -27,11 +29,11 @@ pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Reject
         Request::RequestDeleteRange(delete) => clear(&mut delete.key),
         Request::RequestPut(put) if random.one_in(3) => {
             (put.ignore_value, put.value) = (true, "v".into());
-            Some("value is provided")
+            Some(Reason::ValueProvided)
         }
         Request::RequestPut(put) if random.one_in(2) => {
             (put.ignore_lease, put.lease) = (true, 1);
-            Some("lease is provided")
+            Some(Reason::LeaseProvided)
         }
         Request::RequestPut(put) => clear(&mut put.key),
     }
@@ -39,7 +41,7 @@ pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Reject
 
 fn clear(key: &mut Bytes) -> Rejection {
     key.clear();
-    Some(EMPTY_KEY)
+    Some(Reason::EmptyKey)
 }
 
 fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
@@ -47,7 +49,7 @@ fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
         0 => return clear(&mut range.key),
         1 => {
             range.sort_target = UNKNOWN_VARIANT;
-            return Some("invalid sort option");
+            return Some(Reason::InvalidSort);
         }
         2 => range.sort_order = UNKNOWN_VARIANT,
         3 => range.limit = -1,
@@ -79,7 +81,7 @@ fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Reje
     let branch = if random.one_in(4) { failure } else { success };
     if branch.is_empty() {
         branch.push(RequestOp { request: None });
-        return Some("key not found");
+        return Some(Reason::KeyNotFound);
     }
     let position = random.below(branch.len() as u64) as usize;
     let (copy, request) = (branch[position].clone(), branch[position].request.as_mut()?);
@@ -92,14 +94,14 @@ fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Reje
         _ => return make_unusual(request, random),
     };
     branch.push(RequestOp { request: Some(second_write) });
-    Some("duplicate key given in txn request")
+    Some(Reason::DuplicateKey)
 }
 
 /// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
-pub(super) fn check_rejected<R>(text: &str, reply: Result<R, Failure>) -> Verdict {
+pub(super) fn check_rejected<R>(reason: Reason, reply: Result<R, Failure>) -> Verdict {
     match reply {
-        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {text:?}")),
-        Err(failure) if failure.is(text) => Ok(()),
+        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {reason:?}")),
+        Err(failure) if failure.is(reason) => Ok(()),
         Err(failure) => failure.check(),
     }
 }
@@ -107,18 +109,19 @@ pub(super) fn check_rejected<R>(text: &str, reply: Result<R, Failure>) -> Verdic
 impl World {
     /// Sends an invalid request to a service other than `KV`.
     pub(super) fn call_invalid(&mut self, client: u8, random: &mut Random) {
-        let check = |text| move |_: &mut World, _: &Context, reply: Result<(), Failure>| check_rejected(text, reply);
+        let check =
+            |reason| move |_: &mut World, _: &Context, reply: Result<(), Failure>| check_rejected(reason, reply);
         if random.one_in(4) {
             let (method, ttl) = (Method::unary("/etcdserverpb.Lease/LeaseGrant"), 9_000_000_001);
-            return self.call(client, method, &[LeaseGrantRequest { ttl, id: 0 }], check("too large lease TTL"));
+            return self.call(client, method, &[LeaseGrantRequest { ttl, id: 0 }], check(Reason::TtlTooLarge));
         }
-        let (url, text) = *random.pick(&[
-            ("host:1", "URLs are invalid"),
-            ("http://host", "URLs are invalid"),
-            ("http://0.0.0.0:1", "nobody can connect to it"),
-            ("http://999.1.1.1:1", "four numbers up to 255"),
+        let (url, reason) = *random.pick(&[
+            ("host:1", Reason::InvalidUrls),
+            ("http://host", Reason::InvalidUrls),
+            ("http://0.0.0.0:1", Reason::UnspecifiedHost),
+            ("http://999.1.1.1:1", Reason::InvalidIp),
         ]);
         let request = MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
-        self.call(client, Method::unary("/etcdserverpb.Cluster/MemberAdd"), &[request], check(text));
+        self.call(client, Method::unary("/etcdserverpb.Cluster/MemberAdd"), &[request], check(reason));
     }
 }

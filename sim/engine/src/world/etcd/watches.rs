@@ -12,7 +12,7 @@ use super::{
     ensure,
     kv::revision_of,
     model::{Revisions, contains, entry_of},
-    tokens::is_denial,
+    reason::Reason,
 };
 use crate::{
     coverage::{Mark, sometimes},
@@ -189,7 +189,7 @@ impl World {
     fn end_watch_stream(&mut self, client: u8, failure: &Failure) -> Verdict {
         let resume_at = self.now() + RESUME_DELAY;
         let state = &mut self.etcd_client(client).watches;
-        let is_denied = matches!(failure, Failure::Refused(text) if is_denial(text));
+        let is_denied = failure.is_denial();
         state.watches.retain(|watch| !watch.is_canceled && !is_denied);
         let was_confirmed = state.watches.iter().any(|watch| watch.id.is_some());
         state.watches.iter_mut().for_each(|watch| watch.id = None);
@@ -248,7 +248,7 @@ impl World {
     /// Checks the confirmation of a watch. A watch without a start revision must not see a write that was complete
     /// before the watch was requested.
     fn check_watch_created(&mut self, context: &Context, response: &WatchResponse, revision: i64) -> Verdict {
-        let is_denied = self.is_tenant(context.client) && is_denial(&response.cancel_reason);
+        let is_denied = self.is_tenant(context.client) && Reason::of(&response.cancel_reason).is_denial();
         ensure!(!response.canceled || is_denied, "a valid watch is refused: {}", response.cancel_reason);
         let (id, watches) = (response.watch_id, &mut self.etcd_client(context.client).watches.watches);
         if is_denied {
@@ -274,8 +274,9 @@ impl World {
     /// After a compaction, the client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
-            let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("raise `memory`");
-            let is_denied = self.is_tenant(client) && is_denial(&response.cancel_reason);
+            let is_too_long =
+                self.limits_etcd_replies() && Reason::of(&response.cancel_reason) == Reason::EventsTooLong;
+            let is_denied = self.is_tenant(client) && Reason::of(&response.cancel_reason).is_denial();
             ensure!(
                 watch.is_canceled || is_too_long || is_denied,
                 "a watch ends without a cause: {:?}",
