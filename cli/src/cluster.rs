@@ -79,7 +79,11 @@ impl From<ChangeError> for CommandError {
                 return Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors());
             }
             ChangeError::Edit(EditError::NotAMember(_)) | ChangeError::Invalid(_) => Exit::Usage,
-            ChangeError::Edit(_) | ChangeError::NotDone(_) => Exit::NotDone,
+            ChangeError::Edit(_)
+            | ChangeError::CheckFailed(_)
+            | ChangeError::Refused(_)
+            | ChangeError::NotDelivered { .. }
+            | ChangeError::Superseded(_) => Exit::NotDone,
             ChangeError::Unknown(_) => Exit::Unknown,
         };
         CommandError::new(exit, error.to_string())

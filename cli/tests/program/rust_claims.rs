@@ -1,7 +1,7 @@
 //! Locks, elections, semaphores and lease keep-alive of the Rust client, as described in `docs/recipes/rust-client.md`.
 
 use crate::fixture::{Cluster, eventually};
-use iosdb_client::{Leader, LeaseState, Operation, Store, StoreError, Transaction};
+use iosdb_client::{Leader, LeaseState, Operation, Store, StoreError, Transaction, WhyNotObtained};
 use rustix::process::Signal;
 use std::{thread, time::Duration};
 
@@ -22,7 +22,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
         first.state()
     );
     let refused = store.lock("job").wait_timeout(Duration::from_millis(200)).acquire().unwrap_err();
-    assert!(matches!(&refused, StoreError::NotObtained(why) if why.contains("is ahead")), "{refused}");
+    assert!(matches!(&refused, StoreError::NotObtained(WhyNotObtained::Busy { .. })), "{refused}");
     let (key, token) = (first.key().to_vec(), first.token());
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
     assert!(store.commit(&write("1")).unwrap().succeeded);
@@ -46,7 +46,7 @@ fn an_attempt_with_zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_fo
     let (_cluster, store) = one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
     let _guard = attempt().unwrap();
-    assert!(matches!(attempt(), Err(StoreError::NotObtained(why)) if why.contains("is ahead")));
+    assert!(matches!(attempt(), Err(StoreError::NotObtained(WhyNotObtained::Busy { .. }))));
     eventually("only the holder is left", || store.range("job/").count().unwrap() == 1);
 }
 
@@ -55,7 +55,10 @@ fn a_key_without_a_lease_does_not_count_as_a_leader() {
     let (_cluster, store) = one_member();
     store.put("deploy/version", "7").unwrap();
     let leader = store.election("deploy").leader();
-    assert!(matches!(&leader, Err(StoreError::NotObtained(why)) if why.contains("has no lease")), "{leader:?}");
+    assert!(
+        matches!(&leader, Err(StoreError::NotObtained(why)) if why.to_string().contains("has no lease")),
+        "{leader:?}"
+    );
 }
 
 #[test]

@@ -25,9 +25,9 @@ pub enum StoreError {
     /// An argument is invalid, so nothing was sent.
     #[error("not done: {0}")]
     Invalid(String),
-    /// A lock, a semaphore's permit, an election's leadership or a lease was not obtained. The text gives the reason.
+    /// A lock, a semaphore's permit, an election's leadership or a lease was not obtained.
     #[error("not obtained: {0}")]
-    NotObtained(String),
+    NotObtained(WhyNotObtained),
     /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
     #[error("the lock or the leadership is lost, and another client may have it")]
     LeadershipLost,
@@ -47,6 +47,25 @@ pub enum StoreError {
     /// request again, it got only this summary.
     #[error("{0}")]
     ReplyLost(BriefReply),
+}
+
+/// Why a lock, a permit, a leadership or a lease was not obtained.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WhyNotObtained {
+    /// The time ran out while this key was ahead in the queue.
+    #[error("timed out: \"{}\" is ahead", predecessor.escape_ascii())]
+    Busy { predecessor: Vec<u8> },
+    /// The time ran out while requests failed. The text describes the last failure.
+    #[error("timed out: {0}")]
+    RequestsFailed(String),
+    #[error("the cluster did not answer in time")]
+    NoAnswer,
+    #[error("it was lost again before this program could use it")]
+    Lost,
+    /// Waiting does not help, for example because other keys use the name.
+    #[error("{0}")]
+    Impossible(String),
 }
 
 /// What a failed call has done to the store.

@@ -53,7 +53,7 @@ pub use answer::Answer;
 pub use blocking::{Election, HistoryPages, Leaders, Leadership, Lease, Lock, LockGuard, Pages, Range, Store, Watch};
 pub use driver::{allow_plaintext_passwords, set_default_credentials};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
-pub use error::{Effect, StoreError};
+pub use error::{Effect, StoreError, WhyNotObtained};
 pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,

@@ -9,8 +9,8 @@ use crate::{
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Change, ChangeProgress, ClusterId, Edit, EditError, Roster, Span, Time,
-    message::{Admin, ClientRequest, ClientResponse},
+    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Span, Time,
+    message::{Admin, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::Clock;
 use std::{collections::VecDeque, time::Duration};
@@ -34,9 +34,16 @@ pub enum ChangeError {
     /// The edit is not valid for the current configuration. Nothing was changed.
     #[error("not done: {0}")]
     Edit(EditError),
-    /// The leader or the `check` of [`Operator::change_if`] has refused the change, or another change came first.
+    /// The `check` of [`Operator::change_if`] has refused the change.
     #[error("not done: {0}")]
-    NotDone(String),
+    CheckFailed(String),
+    /// The leader has refused the change.
+    #[error("not done: {0}")]
+    Refused(Refusal),
+    #[error("not done: {leader} cannot be reached: {error}")]
+    NotDelivered { leader: NodeId, error: MemberError },
+    #[error("not done: another change came first; epoch {0} is in force")]
+    Superseded(Epoch),
     /// The outcome is unknown: the change might still take effect.
     #[error("outcome unknown: {0}; repeat the command to find out")]
     Unknown(String),
@@ -168,7 +175,7 @@ impl Operator {
                 _ if !is_from_leader(&roster) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
                 Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
                 Ok(Some(change)) => {
-                    check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;
+                    check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::CheckFailed)?;
                     match self.propose(&roster, &change, force) {
                         Ok(()) => {
                             return Ok(EditOutcome {
@@ -176,7 +183,7 @@ impl Operator {
                                 after: self.await_epoch(&change, force)?,
                             });
                         }
-                        Err(why) => ChangeError::NotDone(why),
+                        Err(error) => error,
                     }
                 }
                 Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
@@ -190,11 +197,13 @@ impl Operator {
 
     /// Asks the leader that reported `roster` to propose the change. Fails only if the change was certainly not
     /// proposed.
-    fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
+    fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), ChangeError> {
         match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
         {
-            Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => Err(refusal.to_string()),
-            Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
+            Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => {
+                Err(ChangeError::Refused(refusal))
+            }
+            Err(AskError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
         }
     }
@@ -228,11 +237,7 @@ impl Operator {
                     }
                     ChangeProgress::Pending => {}
                     ChangeProgress::Done => return Ok(roster),
-                    ChangeProgress::Lost => {
-                        return Err(ChangeError::NotDone(format!(
-                            "another change came first; epoch {epoch} is in force"
-                        )));
-                    }
+                    ChangeProgress::Lost => return Err(ChangeError::Superseded(epoch)),
                     ChangeProgress::Unknown => {
                         return Err(ChangeError::Unknown(format!(
                             "epoch {epoch} is in force, and its configuration does not show whether the change was made"

@@ -1,7 +1,10 @@
 //! Leader election: a lock whose holder publishes a value.
 
 use super::locks::{Lease, Lock, LockGuard, Proclamation, Progress, RunningRecipe};
-use crate::{error::StoreError, monitor::monitor};
+use crate::{
+    error::{StoreError, WhyNotObtained},
+    monitor::monitor,
+};
 use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_store::{
@@ -50,7 +53,7 @@ impl Election {
             OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
             _ => None,
         });
-        leader.await?.map_err(StoreError::NotObtained)
+        leader.await?.map_err(|why| StoreError::NotObtained(WhyNotObtained::Impossible(why)))
     }
 
     /// Follows the election: reports the current leader, and then each later one.

@@ -5,7 +5,7 @@
 use super::Store;
 use crate::{
     entry::LeaseState,
-    error::StoreError,
+    error::{StoreError, WhyNotObtained},
     monitor::{Monitor, Publisher, monitor},
     transaction::Compare,
     worker::{TaskId, Worker},
@@ -257,8 +257,8 @@ pub(super) struct Progress {
     /// Set while the claim is held.
     pub holding: Option<Holding>,
     is_at_risk: bool,
-    /// The latest reason why the claim had to wait, as a sentence.
-    blocked_by: Option<String>,
+    /// The latest reason why the claim had to wait.
+    blocked_by: Option<WhyNotObtained>,
     /// The value of the claim's key. The leader of an election can replace this value, which is called a proclamation.
     pub value: Bytes,
     /// The revision of the last successful proclamation.
@@ -282,9 +282,9 @@ impl Progress {
     fn apply(&mut self, report: Report) {
         match report {
             Report::Waiting { predecessor } => {
-                self.blocked_by = Some(format!("\"{}\" is ahead", predecessor.escape_ascii()))
+                self.blocked_by = Some(WhyNotObtained::Busy { predecessor: predecessor.to_vec() })
             }
-            Report::Retrying { why } => self.blocked_by = Some(why),
+            Report::Retrying { why } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(why)),
             Report::Held(holding) => (self.holding, self.is_at_risk) = (Some(holding), false),
             Report::Unconfirmed(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
@@ -306,12 +306,11 @@ impl Progress {
 
     /// The error to return to a waiting caller. `None` until the recipe has ended.
     pub fn error(&self) -> Option<StoreError> {
-        Some(StoreError::NotObtained(match (self.end.as_ref()?, &self.blocked_by) {
-            (End::Released, _) => return Some(StoreError::CLOSED),
-            (End::Lost, _) => "it was lost again before this program could use it".to_owned(),
-            (End::Failed(why), _) => why.clone(),
-            (End::TimedOut, Some(blocked_by)) => format!("timed out: {blocked_by}"),
-            (End::TimedOut, None) => "the cluster did not answer in time".to_owned(),
+        Some(StoreError::NotObtained(match self.end.as_ref()? {
+            End::Released => return Some(StoreError::CLOSED),
+            End::Lost => WhyNotObtained::Lost,
+            End::Failed(why) => WhyNotObtained::Impossible(why.clone()),
+            End::TimedOut => self.blocked_by.clone().unwrap_or(WhyNotObtained::NoAnswer),
         }))
     }
 }
