@@ -229,7 +229,10 @@ pub enum ExecutionError {
     )]
     TooLarge,
     /// The request would exceed the quota of this prefix. The number is the quota in bytes.
-    #[error("the keys below \"{prefix}\" would exceed their quota of {1} bytes; see `ios quota --help`", prefix = .0.escape_ascii())]
+    #[error(
+        "the keys below \"{prefix}\" would exceed their quota of {1} bytes; see `ios quota --help`",
+        prefix = .0.escape_ascii()
+    )]
     OverQuota(Box<[u8]>, u64),
     /// The user already has the maximum number of leases. Contains that maximum.
     #[error("the user's limit of {0} leases is reached; see `ios user limit --help`")]

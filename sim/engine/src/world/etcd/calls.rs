@@ -336,7 +336,8 @@ impl World {
                 continue;
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
-            let is_unavailable = matches!(&reply, Err(Failure::Refused(reason, _) | Failure::Unknown(reason, _)) if *reason != Reason::CallEnded);
+            let is_unavailable =
+                matches!(reply, Err(Failure::Refused(why, _) | Failure::Unknown(why, _)) if why != Reason::CallEnded);
             should_disconnect |= is_unavailable && (self.phase != Phase::Safety || self.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
         }
