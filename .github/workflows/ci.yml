@@ -42,7 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The test of upgrades builds an earlier commit.
+          # The test of upgrades builds the last release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -1,19 +1,18 @@
 //! `ios user`, `ios role`, `ios auth` and `ios quota`. A new password is hashed here, so it never leaves this process.
 
 use crate::{
-    cluster,
     connection::with_store,
     exit::{CommandError, Exit},
     login::read_new_password,
     options::{Format, Global},
-    output::{line, notice},
+    output::line,
 };
 use clap::{Args, Subcommand};
 use iosdb_client::Store;
-use iosdb_core::{Edit, Span, USERS_LEVEL, rights::UserLimits, units};
+use iosdb_core::{Span, rights::UserLimits, units};
 use iosdb_store::{
     Keys,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, Quota, ROOT, Subject},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, Permission, Quota, ROOT, Subject},
 };
 use serde_json::{Value, json};
 use std::num::NonZeroU32;
@@ -221,14 +220,13 @@ impl KeysArguments {
 /// The output of a command, both as lines and as JSON.
 type Printed = (Vec<String>, Value);
 
-struct Session<'g> {
-    global: &'g Global,
-    store: &'g Store,
+struct Session<'s> {
+    store: &'s Store,
 }
 
 pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError> {
     let (lines, value) = with_store(global, |store| {
-        let mut session = Session { global, store };
+        let mut session = Session { store };
         match command {
             UsersCommand::User(command) => session.user(command),
             UsersCommand::Role(command) => session.role(command),
@@ -246,7 +244,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
 
 /// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
-    with_store(global, |store| Session { global, store }.is_enabled())
+    with_store(global, |store| Session { store }.is_enabled())
         .or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
 }
 
@@ -408,17 +406,9 @@ impl Session<'_> {
         if let AuthReply::Names(names) = self.ask(request)? { Ok(names) } else { Err(unexpected()) }
     }
 
-    /// Sends a request that writes. If the cluster's level is too low for users, raises the level and tries again.
+    /// Sends a request that writes.
     fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
-        match self.ask(request) {
-            Err(error) if error.message.contains(NEEDS_UPGRADE) => {
-                cluster::edit(self.global, &Edit { level: USERS_LEVEL, ..Edit::default() }, false)?;
-                notice(format_args!("the cluster supports users now (level {USERS_LEVEL})"));
-                // Read barrier: wait until the answering member has applied the new level.
-                self.ask(AuthRequest::Status).and_then(|_| self.ask(request))
-            }
-            result => result,
-        }?;
+        self.ask(request)?;
         Ok((vec!["OK".to_owned()], json!({})))
     }
 

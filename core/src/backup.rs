@@ -98,6 +98,6 @@ impl<S: Service> Iterator for Restoration<S> {
                 return write_action;
             }
         }
-        self.formatter.take().map(|formatter| formatter.finish(self.machine.level()))
+        self.formatter.take().map(RestoreFormatter::finish)
     }
 }

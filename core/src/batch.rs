@@ -5,8 +5,7 @@
 //! no-op    00
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
-//! client   02  log time u64  count u32  view u64+u8  base index u64  (caller? command)*
-//! timed    05  the fields of a client batch, then the time of day u64, in milliseconds since 1970
+//! client   02  log time u64  count u32  view u64+u8  base index u64  time of day u64, in ms  (caller? command)*
 //! caller   04  length u8  the caller of all commands up to the next caller record
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
@@ -54,8 +53,7 @@ pub struct Stamp {
     pub view: View,
     /// The commit index of that leader when it began to stamp batches.
     pub base_index: Index,
-    /// The leader's wall clock, which may be wrong and may jump. It is unknown while the cluster's level is below
-    /// [`level::INSIGHT_LEVEL`].
+    /// The leader's wall clock, which may be wrong and may jump. It is unknown if the service has no use for it.
     pub time_of_day: UnixTime,
 }
 
@@ -98,7 +96,6 @@ const NOOP: u8 = 0;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
-const TIMED: u8 = 5;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
@@ -106,11 +103,12 @@ const KEEP_ALIVE: u8 = 2;
 const CLOSE: u8 = 3;
 const CALLER: u8 = 4;
 
-/// Offsets of `view` and `base_index` in a client batch.
+/// Offsets of `view`, `base_index` and `time_of_day` in a client batch.
 const VIEW_OFFSET: usize = 1 + 8 + 4;
 const BASE_INDEX_OFFSET: usize = VIEW_OFFSET + 9;
+const TIME_OF_DAY_OFFSET: usize = BASE_INDEX_OFFSET + 8;
 /// Bytes of a client batch before its first command.
-const HEADER_LEN: usize = BASE_INDEX_OFFSET + 8;
+const HEADER_LEN: usize = TIME_OF_DAY_OFFSET + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
@@ -190,7 +188,6 @@ impl Batch {
     pub fn level(&self) -> u32 {
         match self.bytes()[0] {
             CHANGE => u32::from(self.bytes()[1]),
-            TIMED => level::INSIGHT_LEVEL,
             _ => level::FIRST_LEVEL,
         }
     }
@@ -239,9 +236,8 @@ impl Batch {
         let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
-            kind => {
-                let time_of_day =
-                    if kind == TIMED { UnixTime(word(self.bytes().len() - 8)) } else { UnixTime::UNKNOWN };
+            _ => {
+                let time_of_day = UnixTime(word(TIME_OF_DAY_OFFSET));
                 let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
                 Some(Stamp { time: Time(word(1)), view, base_index: Index(word(BASE_INDEX_OFFSET)), time_of_day })
             }
@@ -250,11 +246,7 @@ impl Batch {
 
     /// Number of commands.
     pub fn len(&self) -> usize {
-        if let CLIENT | TIMED = self.bytes()[0] {
-            read_u32(self.bytes(), 9).expect("checked by decode") as usize
-        } else {
-            0
-        }
+        if self.bytes()[0] == CLIENT { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
     }
 
     /// Whether the batch has no commands: true for a no-op, a tick, a change and a start.
@@ -423,11 +415,8 @@ impl BatchBuilder {
         self.bytes[9..VIEW_OFFSET].copy_from_slice(&self.count.to_le_bytes());
         self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
         self.bytes[BASE_INDEX_OFFSET - 1] = stamp.view.node.0;
-        self.bytes[BASE_INDEX_OFFSET..HEADER_LEN].copy_from_slice(&stamp.base_index.0.to_le_bytes());
-        if stamp.time_of_day.is_known() {
-            self.bytes[0] = TIMED;
-            self.bytes.extend_from_slice(&stamp.time_of_day.0.to_le_bytes());
-        }
+        self.bytes[BASE_INDEX_OFFSET..TIME_OF_DAY_OFFSET].copy_from_slice(&stamp.base_index.0.to_le_bytes());
+        self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&stamp.time_of_day.0.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
         (self.count, self.last_caller_range) = (0, 0..0);
@@ -450,11 +439,10 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&NOOP) => bytes.len() == 1,
         Some(&START) => bytes.len() == 1 + 8,
         Some(&CHANGE) => read_change(bytes).is_some(),
-        Some(&kind @ (CLIENT | TIMED)) => {
-            let trailer_len = if kind == TIMED { 8 } else { 0 };
+        Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
             let mut reader = Reader::new(bytes);
-            (0..count).all(|_| reader.command().is_some()) && reader.offset + trailer_len == bytes.len()
+            (0..count).all(|_| reader.command().is_some()) && reader.offset == bytes.len()
         }
         _ => false,
     }
@@ -466,7 +454,7 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };
     let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
     let is_level_valid =
-        change.level == u32::from(*level) && (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&change.level);
+        change.level == u32::from(*level) && (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&change.level);
     (is_level_valid && rest.is_empty()).then_some(change)
 }
 
@@ -542,22 +530,8 @@ mod tests {
         time: Time(42),
         view: View { round: 7, node: NodeId(2) },
         base_index: Index(5),
-        time_of_day: UnixTime::UNKNOWN,
+        time_of_day: UnixTime(1 << 40),
     };
-
-    #[test]
-    fn the_time_of_day_takes_eight_bytes_of_a_batch() {
-        let stamp = Stamp { time_of_day: UnixTime(1 << 40), ..STAMP };
-        let [plain, timed] = [STAMP, stamp].map(|stamp| {
-            let mut builder = BatchBuilder::default();
-            (0..3).for_each(|_| builder.push(&Command::Register));
-            Batch::decode(builder.finish(stamp).into()).unwrap()
-        });
-        assert_eq!(timed.bytes().len(), plain.bytes().len() + 8);
-        assert_eq!((timed.stamp(), timed.level()), (Some(stamp), level::INSIGHT_LEVEL));
-        assert!(timed.commands().eq(plain.commands()));
-        assert!((0..timed.bytes().len()).all(|length| Batch::decode(timed.bytes().slice(..length)).is_err()));
-    }
 
     fn commands() -> Vec<Command> {
         let session = SessionId { index: Index(3), position: 1 };
@@ -600,17 +574,17 @@ mod tests {
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// Two changes: one at the first level, and one at the newest level.
+    /// Two changes: one at the first level, and one at a higher level.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
         let first = Change::of_settings(Epoch(3), draft);
-        [first.clone(), Change { level: level::NEWEST_LEVEL, disks, addresses, ..first }]
+        [first.clone(), Change { level: level::SYNTHETIC_LEVEL, disks, addresses, ..first }]
     }
 
     #[test]
     fn change_round_trips_and_has_no_commands() {
-        for (content, level) in changes().into_iter().zip([level::FIRST_LEVEL, level::NEWEST_LEVEL]) {
+        for (content, level) in changes().into_iter().zip([level::FIRST_LEVEL, level::SYNTHETIC_LEVEL]) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.as_change(), Some(content));
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));

@@ -137,7 +137,7 @@ pub enum ConfigurationError {
     #[error("an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {0}")]
     Application(usize),
     /// A change asks for a cluster [level] (a version of the log entries) that this program does not support.
-    #[error("level {0} is not within {first} to {last}", first = level::FIRST_LEVEL, last = level::NEWEST_LEVEL)]
+    #[error("this version of Ios does not support level {0}")]
     Level(u32),
     /// A change specifies a different application.
     #[error("the application of a cluster never changes")]
@@ -210,7 +210,7 @@ impl Configuration {
     /// The configuration that results from applying `change` to this one.
     pub fn with_change(&self, change: &Change) -> Result<Self, ConfigurationError> {
         let Change { level, draft, disks, addresses, .. } = change;
-        if !(level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(level) {
+        if !(level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
         let changed = self.with_draft(draft.clone(), disks)?;

@@ -143,7 +143,7 @@ impl ConfigurationHistory {
         let genesis = EpochConfiguration::genesis(genesis.clone());
         let mut epochs = parts.into_iter().map(|(first, change)| match change.epoch {
             Epoch::ZERO => (first == genesis.first && change == genesis.as_change()).then(|| genesis.clone()),
-            _ => genesis.followed_by(change, first),
+            _ => genesis.followed_by(change, first).filter(|_| first > genesis.first),
         });
         let current = epochs.next()??;
         let next = epochs.next().map_or(Some(None), |next| next.map(Some))?;

@@ -79,7 +79,7 @@ pub use interface::{
     CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
     StepDown, Timer,
 };
-pub use level::{FIRST_LEVEL, INSIGHT_LEVEL, NEWEST_LEVEL, USERS_LEVEL};
+pub use level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL};
 pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError, WatchStatus};

@@ -84,8 +84,7 @@ pub struct Options {
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
-    /// The highest cluster level (feature version) that this node supports. With a value below the default, the node
-    /// behaves like an older version, and the cluster stays compatible with that version.
+    /// The highest cluster level (feature version) that this node supports. Only simulations of upgrades change it.
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
@@ -281,7 +280,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1 to 4"),
+            ("level", (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&self.level), "must be a known level"),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),

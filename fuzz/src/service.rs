@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Index, NEWEST_LEVEL, Revision, Time,
+    Index, Revision, Time,
     service::{Access, ApplyContext, RequestError, Service},
 };
 use iosdb_store::{ExecutionError, Keys, List, Operation, Range, Reply, Store, Transaction, text};
@@ -73,8 +73,6 @@ fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
 
 fn sample_store() -> Store {
     let mut store = Store::default();
-    // At a lower level, the newer operations are refused as writes, because older members could not execute them.
-    store.set_level(NEWEST_LEVEL);
     for (key, value) in [("A", "1"), ("B", ""), ("key", "value")] {
         let request = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]);
         store.apply(

@@ -1,5 +1,6 @@
 //! A rolling upgrade of a real cluster, from the program of the last release to the current one.
-//! `cli/compat/upgrade/run` builds the old program, and passes its path in `OLD_IOS`.
+//! `cli/compat/upgrade/run` builds the old program, and passes its path in `OLD_IOS`. Before the first release the
+//! path is empty.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
@@ -17,7 +18,8 @@ use iosdb_core::NEWEST_LEVEL;
 use std::path::{Path, PathBuf};
 
 fn old_program() -> PathBuf {
-    std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run").into()
+    let path = std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run");
+    if path.is_empty() { IOS.into() } else { path.into() }
 }
 
 /// Starts three members of the old program, with TLS and the user `app`. Raises the cluster's level, which limits the

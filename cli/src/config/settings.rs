@@ -194,9 +194,6 @@ settings! {
     length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
     snapshot_block: size() => file.options.snapshot_block;
-    /// The highest cluster level (feature version) that this member supports. With a level below the default, the
-    /// member behaves like an older version, so that a rolling upgrade can be rolled back.
-    level: number() => file.options.level;
 
     ["tls"]
     /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by those of

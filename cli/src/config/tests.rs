@@ -90,7 +90,6 @@ snapshot_growth = 160_000
 length = 17
 length_bytes = 17_000
 snapshot_block = 1_800
-level = 1
 reads_max = 15
 slow_request = "22ms"
 max_state_bytes = 20
@@ -144,7 +143,6 @@ fn every_key_sets_its_option() {
         length: 17,
         length_bytes: 17_000,
         snapshot_block: 1800,
-        level: 1,
         journal: JournalOptions {
             segment_bytes: 32 << 20,
             segment_records: 1900,

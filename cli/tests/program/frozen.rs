@@ -6,7 +6,7 @@
 
 use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text};
 use iosdb_core::{
-    Caller, INSIGHT_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
+    Caller, FIRST_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
     service::{Access, ApplyContext, Service},
 };
 use iosdb_store::Store;
@@ -18,9 +18,8 @@ use std::{
     process::Command,
 };
 
-/// The folder of each level. `INSIGHT_LEVEL`, which is 4, is the first level that was released.
 fn folders() -> impl Iterator<Item = PathBuf> {
-    (INSIGHT_LEVEL..=NEWEST_LEVEL).map(|level| {
+    (FIRST_LEVEL..=NEWEST_LEVEL).map(|level| {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
         assert!(folder.exists(), "level {level} is not recorded; run: cli/tests/frozen/record target/debug/ios");
         folder
@@ -167,7 +166,6 @@ fn configuration_files_keep_their_meaning() {
 fn requests_of_the_store_keep_their_replies_and_fingerprints() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (mut store, caller) = (Store::default(), Caller::ANONYMOUS);
-    store.set_level(INSIGHT_LEVEL);
     let steps = include_str!("../frozen/requests.txt").split("\n\n").skip(1);
     for (step, index) in steps.zip(1..) {
         let [name, request, recorded] = step.trim_end().splitn(3, '\n').collect::<Vec<_>>()[..] else {

@@ -7,6 +7,8 @@ use crate::{
     },
     http::expect,
 };
+use iosdb_client::driver::ask_status;
+use iosdb_core::Span;
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
@@ -31,6 +33,24 @@ fn keys_written_through_the_json_gateway_are_visible_to_ios() {
     assert_eq!(status, 200);
     let (status, read) = post(follower, "/v3/kv/range", r#"{"key": "Yg=="}"#);
     assert!(status == 200 && read.contains(&largest));
+}
+
+#[test]
+fn the_first_user_causes_no_election() {
+    let by_ios = |cluster: &Cluster| _ = cluster.ios(&["user", "add", "ada", "--no-password"]);
+    let by_etcd = |cluster: &Cluster| {
+        let user = r#"{"name": "ada", "options": {"no_password": true}}"#;
+        assert_eq!(post(cluster.etcd_address(0), "/v3/auth/user/add", user).0, 200);
+    };
+    for add_user in [by_ios, by_etcd] {
+        // The long timeout keeps a busy machine from causing an election.
+        let cluster = Cluster::start(1, "[timing]\nelection_timeout = \"4s\"\n");
+        cluster.leader();
+        let view = || ask_status(cluster.client_address(0), Span::secs(20)).unwrap().view;
+        let before = view();
+        add_user(&cluster);
+        assert_eq!(view(), before);
+    }
 }
 
 #[test]

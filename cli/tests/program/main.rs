@@ -17,7 +17,6 @@ mod config;
 mod client_limits;
 mod client_port;
 mod cluster_settings;
-mod levels;
 mod lost_disks;
 mod automatic_replacement;
 mod deploy;

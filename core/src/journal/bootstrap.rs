@@ -74,9 +74,8 @@ impl RestoreFormatter {
         self.draft.append(data)
     }
 
-    /// The operation that creates the identity. Until it completes, the directory counts as not formatted. `level` is
-    /// the format version that a program must support to read the snapshot.
-    pub fn finish(self, level: u32) -> DiskAction {
-        identity::create(self.identity, Some(self.draft.seal()), level)
+    /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
+    pub fn finish(self) -> DiskAction {
+        identity::create(self.identity, Some(self.draft.seal()))
     }
 }

@@ -28,6 +28,7 @@ use super::{
 use crate::{
     ids::{Epoch, Incarnation, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
+    level::FIRST_LEVEL,
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
@@ -73,11 +74,11 @@ impl StoredIdentity {
 }
 
 /// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
-/// holds the backup's state and must be durable. Versions of Ios that do not support `level` refuse the directory.
-pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>, level: u32) -> DiskAction {
+/// holds the backup's state and must be durable.
+pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
-        &StoredIdentity { counter: 1, identity, newest_segment: 0, oldest_segment: 1, snapshot, level },
+        &StoredIdentity { counter: 1, identity, newest_segment: 0, oldest_segment: 1, snapshot, level: FIRST_LEVEL },
     );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }

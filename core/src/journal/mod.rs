@@ -171,7 +171,7 @@ pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
-const FORMAT_VERSION: u32 = 8;
+const FORMAT_VERSION: u32 = 9;
 
 /// A position in the journal. Once the ticket is durable, so is everything that was appended before the ticket was
 /// taken.
@@ -321,7 +321,7 @@ fn format_actions(
 ) -> Vec<DiskAction> {
     let (incarnation, promised) = (Incarnation(0), View::ZERO);
     let identity = Identity { node, nonce, incarnation, promised, genesis, bootstrapped, entered: None };
-    Vec::from([identity::create(identity, None, crate::FIRST_LEVEL)])
+    Vec::from([identity::create(identity, None)])
 }
 
 /// The state of a disk that has no space left.

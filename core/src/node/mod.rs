@@ -35,7 +35,6 @@ use crate::{
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
-    level::INSIGHT_LEVEL,
     membership::{Addresses, Roster},
     message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
@@ -100,7 +99,7 @@ pub enum OpenError {
     /// The cluster's level (the version of its log format) is higher than the node's options permit.
     #[error(
         "this data directory has level {0} for good, because its cluster was upgraded; run a version of \
-         Ios that supports this level, and do not use the setting `level`"
+         Ios that supports this level"
     )]
     Level(u32),
 }
@@ -497,9 +496,9 @@ impl<S: Service> Node<S> {
         self.replica.addresses()
     }
 
-    /// The highest level that a peer's program supports, if the link to that peer is up and verified.
-    pub fn level_of(&self, peer: NodeId) -> Option<u32> {
-        self.replica.level_of(peer)
+    /// Whether the link to a peer is up and verified.
+    pub fn is_linked(&self, peer: NodeId) -> bool {
+        self.replica.is_linked(peer)
     }
 
     /// The open watches of this node's clients.
@@ -576,7 +575,7 @@ impl<S: Service> Node<S> {
         }
         let is_urgent = self.has_urgent_output();
         if self.participates() {
-            let time_of_day = self.stamps_time_of_day().then(|| UnixTime::from_nanos(self.unix_ns));
+            let time_of_day = self.machine.service().time_of_day().map(|_| UnixTime::from_nanos(self.unix_ns));
             self.replica.set_time_of_day(time_of_day.unwrap_or(UnixTime::UNKNOWN));
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
@@ -592,15 +591,6 @@ impl<S: Service> Node<S> {
         }
         self.journal.flush(self.now, out);
         is_urgent
-    }
-
-    /// Whether batches may carry the time of day. That depends on the cluster's [level](crate::level).
-    fn stamps_time_of_day(&self) -> bool {
-        let Some(last_time) = self.machine.service().time_of_day().filter(|_| self.unix_ns > 0) else { return false };
-        let is_new_cluster = || self.machine.log_time() == Time::ZERO && self.origin() == Origin::Empty;
-        last_time.is_known()
-            || self.history.epoch_after(self.applied).level >= INSIGHT_LEVEL
-            || is_new_cluster() && self.replica.role() == Role::Leader && self.replica.may_use_level(INSIGHT_LEVEL)
     }
 
     /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers

@@ -127,8 +127,7 @@ impl<S: Service> Node<S> {
 
     /// The caller to use for a request from this member's gateway. The gateway's sessions belong to no user, so session
     /// requests run with the member's identity. A write keeps its user, but is marked as *relayed*, which means that it
-    /// is sent in a session that a member owns. While authentication is disabled, the caller is unchanged. The log then
-    /// needs only format level 1, so older versions of the program can still read it.
+    /// is sent in a session that a member owns. While authentication is disabled, the caller is unchanged.
     #[inline]
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {

@@ -149,12 +149,11 @@ impl<S: Service> Node<S> {
             let is_complete = self.journal.draft() == Some(&seal);
             let restorer = self.restorer.take().filter(|_| is_complete);
             let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
-            self.restored =
-                restored.filter(|(machine, history)| history.level().max(machine.level()) <= self.config.options.level);
+            self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
             is_valid = self.restored.is_some();
             if let Some((machine, history)) = &self.restored {
                 self.started_snapshot_revision = machine.revision();
-                self.journal.require_level(history.level().max(machine.level()));
+                self.journal.require_level(history.level());
                 self.journal.seal_snapshot();
             }
         }

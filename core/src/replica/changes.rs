@@ -148,20 +148,14 @@ impl Replica {
         Ok(changed)
     }
 
-    /// Whether entries of this [feature level](crate::level) may be proposed: no member is known to run a version that
-    /// cannot read them.
-    pub(crate) fn may_use_level(&self, level: u32) -> bool {
-        self.check_versions(&self.configuration, level).is_ok()
-    }
-
     /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
     /// is connected.
     fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
-        if level > self.options.level {
-            return Err(format!("{} must not use level {level}: see `level` in its configuration", self.me));
-        }
-        let affected = configuration.quorums().members().union(self.links.verified());
-        match affected.iter().find(|id| self.links.is_older_than(*id, level)) {
+        let is_older = |id: &NodeId| {
+            if *id == self.me { self.options.level < level } else { self.links.is_older_than(*id, level) }
+        };
+        let affected = configuration.quorums().members().union(self.links.verified()).union(NodeSet::only(self.me));
+        match affected.iter().find(is_older) {
             Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
             None => Ok(()),
         }

@@ -335,10 +335,6 @@ impl Links {
         incarnations.get(voter.as_ref()?).copied()
     }
 
-    pub(super) fn level_of(&self, id: NodeId) -> Option<u32> {
-        self.peer(id).level
-    }
-
     /// Whether the peer has announced a highest supported level below `level`.
     pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)
@@ -446,9 +442,8 @@ impl Replica {
     }
 
     pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        // A new cluster reaches `INSIGHT_LEVEL` without a reconfiguration, so only the journal records that level.
-        let journal_level = Some(turn.journal.level()).filter(|recorded| *recorded >= level::INSIGHT_LEVEL);
-        let level_min = journal_level.unwrap_or(0).max(self.log.history().level());
+        // The journal has the level of a change as soon as this member accepts that change.
+        let level_min = turn.journal.level().max(self.log.history().level());
         let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) = self.links.link_refusal(from, &hello, requirements) {
             turn.note(Note::RefusedLink { peer: from, why });

@@ -89,7 +89,6 @@ use crate::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
-    level,
     message::{self, Launch, PeerMessage, Refusal, RequestKey},
     options::{NodeConfig, Options},
     time::{Span, Time},
@@ -367,7 +366,7 @@ impl Replica {
         } else if !self.links.is_known(from) {
             Some(Ignored::Unverified)
         } else {
-            let is_too_new = self.options.level < level::NEWEST_LEVEL && message.level() > self.options.level;
+            let is_too_new = message.level() > self.options.level;
             let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
             (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
         }
@@ -486,10 +485,9 @@ impl Replica {
         self.links.verified().with(self.me)
     }
 
-    /// The highest feature [level] that a peer's program supports, if the peer has sent a valid `Hello`
-    /// on its current link.
-    pub fn level_of(&self, peer: NodeId) -> Option<u32> {
-        (self.is_peer(peer) && self.links.is_known(peer)).then(|| self.links.level_of(peer))?
+    /// Whether the peer has sent a valid `Hello` on its current link.
+    pub fn is_linked(&self, peer: NodeId) -> bool {
+        self.is_peer(peer) && self.links.is_known(peer)
     }
 
     /// The start-up settings of the members, as far as this node knows them.

@@ -172,11 +172,6 @@ count_methods! {
         /// when the settings change.
         fn configure(&mut self, _configuration: &Configuration) {}
 
-        /// Sets the cluster's level (its feature version). Called between batches. The level is
-        /// [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the first call. A service must treat a request that needs a higher
-        /// level exactly as an older version of the service would.
-        fn set_level(&mut self, _level: u32) {}
-
         /// The revision of the current state. It never decreases, and grows with every request that changes what
         /// clients can read. A service without revisions returns `Revision(0)`.
         fn revision(&self) -> Revision;

@@ -21,9 +21,7 @@ use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft},
     history::ConfigurationHistory,
-    ids::{DiskNonce, Epoch, Index},
-    level,
-    membership::Addresses,
+    ids::Index,
     time::Time,
 };
 use alloc::vec::Vec;
@@ -42,52 +40,25 @@ struct Head {
     log_time: Time,
     stamp_filter: StampFilter,
     /// The configurations, each with the first index that it governs.
-    configurations: Vec<(Index, ConfigurationDraft)>,
+    configurations: Vec<(Index, Change)>,
 }
 
 impl Head {
-    /// Encodes the head. Once a configuration change has been committed, the [`ConfigurationDetails`] of each
-    /// configuration are appended, within the same part.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
         let (index, log_time, stamp_filter) = (machine.applied(), machine.log_time(), machine.stamp_filter());
-        let split = |(first, Change { epoch, level, draft, disks, addresses })| {
-            ((first, draft), (epoch, level, disks, addresses))
-        };
-        let (configurations, details): (Vec<_>, Vec<ConfigurationDetails>) =
-            history.parts().into_iter().map(split).unzip();
-        let head = Self { index, log_time, stamp_filter, configurations };
-        let part = postcard::to_allocvec(&head).expect("plain values encode");
-        if details == [GENESIS_DETAILS] {
-            part
-        } else {
-            postcard::to_extend(&details, part).expect("plain values encode")
-        }
+        let head = Self { index, log_time, stamp_filter, configurations: history.parts() };
+        postcard::to_allocvec(&head).expect("plain values encode")
     }
 
-    /// Decodes a head. The configurations are moved out of it, joined with their details, and returned separately.
-    fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), SnapshotError> {
-        let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| SnapshotError)?;
-        let configurations = core::mem::take(&mut head.configurations);
-        let (details, rest): (Vec<ConfigurationDetails>, _) = match rest {
-            [] => (Vec::from([GENESIS_DETAILS]), rest),
-            _ => postcard::take_from_bytes(rest).map_err(|_| SnapshotError)?,
-        };
+    fn read(part: &[u8]) -> Result<Self, SnapshotError> {
+        let (head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| SnapshotError)?;
+        let epochs = || head.configurations.iter().map(|(_, change)| change.epoch);
         let is_in_range = [head.index.0, head.log_time.0].iter().all(|count| *count <= SNAPSHOT_COUNTER_MAX)
-            && details.iter().all(|(epoch, ..)| epoch.0 <= u32::MAX / 2)
-            && details.is_sorted_by(|one, next| one.0.next() == next.0);
-        if !is_in_range || !rest.is_empty() || details.len() != configurations.len() {
-            return Err(SnapshotError);
-        }
-        let join = |((first, draft), (epoch, level, disks, addresses))| {
-            (first, Change { epoch, level, draft, disks, addresses })
-        };
-        Ok((head, configurations.into_iter().zip(details).map(join).collect()))
+            && epochs().all(|epoch| epoch.0 <= u32::MAX / 2)
+            && epochs().is_sorted_by(|one, next| one.next() == *next);
+        if is_in_range && rest.is_empty() { Ok(head) } else { Err(SnapshotError) }
     }
 }
-
-/// The epoch of a configuration, its level, the disks that vote under it, and the addresses of its members.
-type ConfigurationDetails = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
-const GENESIS_DETAILS: ConfigurationDetails = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new());
 
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
 /// call must pass the same machine.
@@ -218,14 +189,14 @@ impl<S: Service> Restorer<S> {
                     return Err(SnapshotError);
                 }
             } else {
-                let (head, parts) = Head::read(part)?;
+                let head = Head::read(part)?;
                 let history = match &self.genesis {
-                    Some(genesis) => ConfigurationHistory::from_parts(genesis, parts),
-                    None => ConfigurationHistory::from_latest_part(parts),
+                    Some(genesis) => ConfigurationHistory::from_parts(genesis, head.configurations),
+                    None => ConfigurationHistory::from_latest_part(head.configurations),
                 };
                 let history = self.history.insert(history.ok_or(SnapshotError)?);
                 self.machine = self.machine.blank(head.index, head.log_time, head.stamp_filter);
-                self.machine.enter(history.epoch_after(head.index));
+                self.machine.configure(&history.epoch_after(head.index).configuration);
             }
             consumed_bytes += 4 + length;
         }

@@ -28,8 +28,6 @@ pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
 /// The allowed lifetimes of a token. With a shorter lifetime, a token could expire before a member can renew it,
 /// because log time advances in steps while the cluster is idle.
 pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
-/// The reason that a member gives for refusing an auth request while other members may run an older version.
-pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
 /// Maximum number of users. The same limit applies to roles, and to quotas.
 pub(crate) const NAMES_MAX: usize = 4096;

@@ -14,8 +14,7 @@ pub struct Stamp<'a> {
 }
 
 impl Stamp<'_> {
-    /// The stamp of a change that was made before the cluster reached [`iosdb_core::INSIGHT_LEVEL`], the level that
-    /// introduces stamps.
+    /// The stamp of a change that was made before any batch had a time of day.
     pub const UNKNOWN: Self = Stamp { time: UnixTime::UNKNOWN, author: Author::Unknown };
 }
 

@@ -65,8 +65,8 @@ pub use reply::{
     ReplyError, StampedEvent,
 };
 pub use request::{
-    BadRequest, ChangeQuery, Compare, Keys, NEEDS_INSIGHT_LEVEL, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease,
-    Range, Relation, SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
+    BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation,
+    SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
 pub use store::{Limits, Store, TTL_MAX, TTL_MIN};

@@ -247,7 +247,7 @@ fn time_too_old(oldest: &UnixTime, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     if oldest.is_known() {
         write!(f, "the history does not reach back to that time; the oldest time that can be read is {oldest}")
     } else {
-        f.write_str("the cluster has recorded no time yet; give a revision, and see `ios cluster upgrade --help`")
+        f.write_str("the cluster has recorded no time yet; give a revision")
     }
 }
 

@@ -23,12 +23,10 @@ names!(NOTES, Note {
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
-    Admin { .. }, LimitReached(..)
+    Admin { .. }, LimitReached(..), Timed { .. }
 } except {
     // Golden scripts have no users. The integration tests check these two events in a member's log.
-    Audit, Denied,
-    // Batches that have a time of day are checked by the simulator and by the tests in `core/tests/levels/`.
-    Timed
+    Audit, Denied
 });
 
 names!(REASONS, Ignored {

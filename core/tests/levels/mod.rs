@@ -1,97 +1,55 @@
-//! Tests of cluster levels. A level is the version of the features that a cluster may use. Old data directories must
-//! stay readable, and an older binary must be able to open a directory until the cluster's level is raised.
-//!
-//! `level-1.txt` and its siblings are text dumps of data directories. Each was written by the first binary that
-//! supported its level, and must never change. A dump may omit bytes that are zero. To add a level, create an empty
-//! file, list it in `DIRECTORIES`, and run the tests with `UPDATE_EXPECT=1`.
-
-mod recording;
-mod users;
+//! A rolling upgrade from this program to a synthetic next release. See `core/src/level.rs`.
 
 use iosdb_core::{
-    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, INSIGHT_LEVEL, Input, NodeId, NodeStep,
-    OpenError, Options, Output, RamCluster, RamDisk, Span, StepObserver, USERS_LEVEL, UnixTime,
-    backup::{Restoration, RestoredLeases},
-    journal,
-    message::{Admin, ClientRequest, PeerMessage},
-    service::{Machine, Service},
+    Batch, Change, DiskAction, FileId, Input, NEWEST_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
+    RamCluster, SYNTHETIC_LEVEL as NEW, Span, StepObserver, journal,
+    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Role},
 };
 use iosdb_store::Store;
 
-const DIRECTORIES: [(u32, &str); 4] = [
-    (1, include_str!("level-1.txt")),
-    (2, include_str!("level-2.txt")),
-    (3, include_str!("level-3.txt")),
-    (4, include_str!("level-4.txt")),
-];
-
-/// Parses the text form of a data directory.
-fn parse_directory(text: &str) -> RamDisk {
-    let (mut disk, mut file) = (RamDisk::default(), FileId::Identity);
-    let number = |word: &str| word.parse::<u64>().unwrap();
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let words: Vec<&str> = line.split(' ').collect();
-        let action = match words[..] {
-            ["at", offset, bytes] => {
-                let byte = |at| u8::from_str_radix(&bytes[at..at + 2], 16).unwrap();
-                let bytes: Vec<u8> = (0..bytes.len()).step_by(2).map(byte).collect();
-                DiskAction::Write { file, writes: vec![(number(offset), bytes.into())] }
-            }
-            ["file", .., size] => {
-                file = match words[1] {
-                    "segment" => FileId::Segment(number(words[2])),
-                    "snapshot" => FileId::Snapshot(number(words[2])),
-                    _ => FileId::Identity,
-                };
-                DiskAction::Create { file, size: number(size), head: Default::default() }
-            }
-            _ => panic!("{line}"),
-        };
-        disk.perform(&action);
-    }
-    disk
-}
-
-fn genesis() -> Configuration {
-    Configuration::new(ConfigurationDraft { window: 4, history_bytes: 256 << 20, ..Default::default() }).unwrap()
-}
-
 const N0: NodeId = NodeId(0);
-const UNIX_NS: u64 = 1_800_000_000_000_000_000;
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
 
 type Cluster = RamCluster<Store, DiskLog>;
 
-/// The disk operations of all members.
+/// The disk operations of `N1`.
 #[derive(Default)]
 struct DiskLog(Vec<DiskAction>);
 
 impl StepObserver for DiskLog {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
-            if let Output::Disk { action, .. } = output {
+            if let Output::Disk { action, .. } = output
+                && step.node == N1
+            {
                 self.0.push(action.clone());
             }
         }
     }
 }
 
-/// A cluster with a single, stopped member. Its data directory is parsed from `text`, or is new if `text` is `None`.
-fn cluster(text: Option<&str>) -> Cluster {
-    let mut cluster = Cluster::formatted(genesis(), Options::default(), Store::default(), DiskLog::default());
-    if let Some(text) = text {
-        cluster.member(N0).disk = parse_directory(text);
-    }
-    cluster
+/// Restarts a member with a program that supports levels up to `level`.
+fn restart(cluster: &mut Cluster, id: NodeId, level: u32) -> Result<(), OpenError> {
+    cluster.stop(id);
+    cluster.options.level = level;
+    cluster.start(id)?;
+    cluster.run_for(Span::secs(2));
+    Ok(())
 }
 
-/// Restarts the member with a binary that supports levels up to `level`, and makes the member leader.
-fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
-    cluster.stop(N0);
-    cluster.options.level = level;
-    cluster.start(N0)?;
-    cluster.step(N0, Input::TimeOfDay { unix_ns: UNIX_NS });
-    assert!(cluster.elect(N0));
-    Ok(())
+fn leader(cluster: &Cluster) -> NodeId {
+    let leads = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.status().role == Role::Leader);
+    cluster.ids().iter().find(leads).unwrap()
+}
+
+/// Asks the leader for a change. The error is the text of its refusal.
+fn request(cluster: &mut Cluster, change: &Change) -> Result<(), String> {
+    let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
+    match cluster.request(leader(cluster), request).unwrap() {
+        ClientResponse::Refused { refusal, .. } => Err(refusal.to_string()),
+        _ => Ok(()),
+    }
 }
 
 /// If this action writes to the identity file, returns the level that it records. That file holds copies of one record
@@ -103,120 +61,52 @@ fn level_of(action: &DiskAction) -> Option<u32> {
     Some(slot[16 + length - 1].into())
 }
 
-#[test]
-fn data_directories_of_all_levels_open() {
-    for (level, text) in DIRECTORIES {
-        if text.is_empty() {
-            let path = format!("{}/tests/levels/level-{level}.txt", env!("CARGO_MANIFEST_DIR"));
-            expect_test::expect_file![path].assert_eq(&recording::directory(level));
-            continue;
-        }
-        let mut cluster = cluster(Some(text));
-        restart(&mut cluster, iosdb_core::NEWEST_LEVEL).unwrap();
-        let node = cluster.node(N0).unwrap();
-        let value = |key: &[u8]| node.service().get(key).map(|(value, _)| value.to_vec());
-        let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
-        assert_eq!([b"a", b"b", b"c", b"d"].map(|key| value(key)), expected, "level {level}");
-        assert_eq!((node.roster().level, node.configuration().window()), (level, 7));
-        for stamp in [b"a", b"b"].map(|key| node.service().key_stamp(key).unwrap()) {
-            let expected = (level >= INSIGHT_LEVEL).then_some(("root", UnixTime::from_nanos(UNIX_NS)));
-            assert_eq!(stamp.author.user().map(|user| (user, stamp.time)), expected);
-        }
-        if level >= USERS_LEVEL {
-            users::check(&mut cluster);
-        }
-    }
+fn logs(action: &DiskAction, batch: &Batch) -> bool {
+    let DiskAction::Write { file: FileId::Segment(_), writes } = action else { return false };
+    writes.iter().any(|(_, bytes)| bytes.windows(batch.bytes().len()).any(|part| part == batch.bytes()))
 }
 
 #[test]
-fn downgrade_works_until_level_is_raised() {
-    for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < iosdb_core::NEWEST_LEVEL) {
-        let new = old + 1;
-        let mut cluster = cluster(Some(text));
-        for level in [old, new, old, new] {
-            restart(&mut cluster, level).unwrap();
-            assert!(cluster.observer.0.iter().filter_map(level_of).all(|level| level == old), "level {old}");
-        }
-        cluster.observer.0.clear();
-        let change = Change { level: new, ..cluster.node(N0).unwrap().roster().as_change() };
-        let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
-        cluster.request(N0, request.by(users::caller("root")));
-        cluster.run_for(Span::secs(1));
-        assert_eq!(cluster.node(N0).unwrap().epoch(), change.epoch);
-        let written = std::mem::take(&mut cluster.observer.0);
-
-        // The identity file is updated in two halves. Both must durably record the new level before the change is
-        // written to the log.
-        let entry = Batch::change(&change);
-        let entry = entry.bytes();
-        let has_entry = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
-        let is_change = |action: &DiskAction| match action {
-            DiskAction::Write { file: FileId::Segment(_), writes } => writes.iter().any(has_entry),
-            _ => false,
-        };
-        let at = written.iter().position(is_change).expect("the change is written");
-        assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(new)).count(), 2);
-        assert_eq!(restart(&mut cluster, old).err(), Some(OpenError::Level(new)));
-    }
-}
-
-#[test]
-fn older_programs_refuse_directories_that_are_restored_with_users() {
-    for (level, text) in DIRECTORIES {
-        let mut cluster = cluster(Some(text));
-        restart(&mut cluster, level).unwrap();
-        let state = Machine::new(cluster.node(N0).unwrap().service().clone(), genesis().session_ttl());
-        cluster.stop(N0);
-        cluster.replace_disk(N0, Restoration::new(N0, &genesis(), state, RestoredLeases::Keep, 1).unwrap());
-        let refusal = (level >= USERS_LEVEL).then_some(OpenError::Level(level));
-        assert_eq!(restart(&mut cluster, USERS_LEVEL - 1).err(), refusal);
-        restart(&mut cluster, level.max(USERS_LEVEL)).unwrap();
-
-        // A new member receives the users in a snapshot. From then on, older programs refuse its directory too.
-        let (id, bootstrap) = (NodeId(1), cluster.node(N0).unwrap().roster().bootstrapped.unwrap());
-        cluster.replace_disk(id, journal::format_to_join(id, 2, &genesis(), bootstrap).unwrap());
-        cluster.start(id).unwrap();
-        cluster.run_for(Span::secs(3));
-        assert_eq!(cluster.node(id).unwrap().service().len(), 3);
-        cluster.stop(id);
-        cluster.options.level = USERS_LEVEL - 1;
-        assert_eq!(cluster.start(id).err(), refusal);
-    }
-}
-
-#[test]
-fn a_member_accepts_no_batch_above_its_level() {
-    let configuration = RamCluster::new(3, Store::default()).configuration;
-    let options = Options { level: 1, ..Options::default() };
-    let mut cluster = Cluster::formatted(configuration, options, Store::default(), DiskLog::default());
+fn a_member_can_be_downgraded_until_the_level_is_raised() {
+    let genesis = RamCluster::new(3, Store::default()).configuration;
+    let options = Options { snapshot_interval: 8, length: 160, ..Options::default() };
+    let cluster = &mut Cluster::formatted(genesis.clone(), options, Store::default(), DiskLog::default());
     cluster.start_all();
     assert!(cluster.elect(N0));
-    let status = cluster.node(N0).unwrap().status();
-    for (level, is_accepted) in [(2, false), (1, true)] {
-        let batch = Batch::change(&Change { level, ..cluster.node(N0).unwrap().roster().as_change() });
-        let (view, index, commit_index) = (status.view, status.commit_index.next(), status.commit_index);
-        let message = PeerMessage::Accept { view, index, batch, commit_index, coordinator: N0 };
-        cluster.observer.0.clear();
-        cluster.step(NodeId(1), Input::Peer { from: N0, message });
-        assert_eq!(!cluster.observer.0.is_empty(), is_accepted, "level {level}");
-    }
-}
+    let (status, roster) = (cluster.node(N0).unwrap().status(), cluster.node(N0).unwrap().roster());
+    let change = Change { level: NEW, ..roster.as_change() };
+    let batch = Batch::change(&change);
 
-#[test]
-fn a_new_cluster_stamps_its_batches_unless_a_member_is_older() {
-    for (level, is_stamped) in [(INSIGHT_LEVEL, true), (USERS_LEVEL, false)] {
-        let configuration = RamCluster::new(3, Store::default()).configuration;
-        let mut cluster = Cluster::formatted(configuration, Options::default(), Store::default(), DiskLog::default());
-        for (id, level) in (0..).map(NodeId).zip([INSIGHT_LEVEL, INSIGHT_LEVEL, level]) {
-            cluster.options.level = level;
-            cluster.start(id).unwrap();
-            cluster.step(id, Input::TimeOfDay { unix_ns: UNIX_NS });
-        }
-        assert!(cluster.elect(N0));
-        cluster.register(N0);
-        assert_eq!(cluster.node(N0).unwrap().service().time_of_day().unwrap().is_known(), is_stamped);
-        cluster.stop(N0);
-        cluster.options.level = USERS_LEVEL;
-        assert_eq!(cluster.start(N0).err(), is_stamped.then_some(OpenError::Level(INSIGHT_LEVEL)));
+    // An old program does not accept the change, and a leader does not propose it while any member is old.
+    let (view, index, commit_index) = (status.view, status.commit_index.next(), status.commit_index);
+    let message = PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: N0 };
+    cluster.step(N1, Input::Peer { from: N0, message });
+    for (id, level, old) in [(N1, NEW, N0), (N0, NEW, N2), (N1, OLD, N1), (N2, NEW, N1)] {
+        restart(cluster, id, level).unwrap();
+        let why = request(cluster, &change).unwrap_err();
+        assert!(why.contains(&format!("{old} runs a version that is too old")), "{why}");
     }
+    restart(cluster, N1, NEW).unwrap();
+    assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch) || level_of(action) == Some(NEW)));
+
+    // The identity file is updated in two halves. Both record the new level before the change is written to the log.
+    request(cluster, &change).unwrap();
+    cluster.run_for(Span::secs(2));
+    let written = &cluster.observer.0;
+    let at = written.iter().position(|action| logs(action, &batch)).expect("the change is written");
+    assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
+    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
+
+    // With an empty disk, an old program gets no link. A new one gets the level with a snapshot.
+    cluster.run_for(Span::secs(2));
+    (0..400).for_each(|_| _ = cluster.register(leader(cluster)));
+    cluster.observer.0.clear();
+    cluster.replace_disk(N1, journal::format_to_join(N1, 9, &genesis, roster.bootstrapped.unwrap()).unwrap());
+    for level in [OLD, NEW] {
+        restart(cluster, N1, level).unwrap();
+        assert_eq!(cluster.node(N0).unwrap().is_linked(N1), level == NEW);
+    }
+    assert_eq!(cluster.node(N1).unwrap().roster().level, NEW);
+    assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch)));
+    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
 }

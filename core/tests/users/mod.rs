@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note,
-    Options, Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
+    Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note, Options,
+    Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
     service::Service,
@@ -54,9 +54,6 @@ impl World {
             RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Snapshots::default());
         cluster.start_all();
         assert!(cluster.elect(N0));
-        let change = Box::new(Change { level: USERS_LEVEL, ..cluster.node(N0).unwrap().roster().as_change() });
-        cluster.request(N0, ClientRequest::new(1, Admin::ChangeMembers { change, force: false }));
-        cluster.run_for(Span::secs(2));
         let mut world = Self { cluster, sequence: 0 };
         ["root", "ada"].into_iter().for_each(|name| world.manage(N0, AuthRequest::AddUser { name, password: None }));
         world.manage(N0, AuthRequest::AddRole { name: "r" });

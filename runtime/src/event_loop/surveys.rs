@@ -8,7 +8,7 @@ use crate::{
     usage::{self, Viewer},
 };
 use iosdb_core::{
-    Caller, INSIGHT_LEVEL, Input, NodeId, NodeSet, Output, Time,
+    Caller, Input, NodeId, NodeSet, Output, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage, Topic},
     service::Service,
 };
@@ -47,8 +47,7 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.tick();
         match input {
             Input::Peer { from, message: PeerMessage::Survey(message) } => {
-                // A peer's level is known only if the link to that peer is up and verified.
-                if self.node.level_of(from).is_some() {
+                if self.node.is_linked(from) {
                     self.receive_survey(from, *message);
                 }
             }
@@ -92,12 +91,10 @@ impl<S: Service> EventLoop<S> {
         let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
         if let Some((number, SurveyRequest { topic, caller, .. })) = self.surveys.start(now, &members) {
             for member in members {
-                match self.node.level_of(member) {
-                    None if member != me => self.surveys.record(number, member, Err(Silence::NoLink)),
-                    // A member with an older program does not know survey messages, and would close the link on
-                    // receiving one.
-                    Some(..INSIGHT_LEVEL) => self.surveys.record(number, member, Err(Silence::OtherVersion)),
-                    _ => self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() }),
+                if member == me || self.node.is_linked(member) {
+                    self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() });
+                } else {
+                    self.surveys.record(number, member, Err(Silence::NoLink));
                 }
             }
         }

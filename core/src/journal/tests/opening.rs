@@ -333,7 +333,7 @@ fn wrapped(error: &JournalError) -> String {
 
 /// Changes the format version of a block, and updates the block's checksum.
 fn set_other_version(block: &mut [u8]) {
-    block[8..12].copy_from_slice(&9_u32.to_le_bytes());
+    block[8..12].copy_from_slice(&8_u32.to_le_bytes());
     let end = 16 + u32::from_le_bytes(block[12..16].try_into().unwrap()) as usize;
     let crc = crc32fast::hash(&block[8..end]);
     block[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -373,13 +373,13 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            identity has format 9, and this version of Ios reads format 8 only. Start the
+            identity has format 8, and this version of Ios reads format 9 only. Start the
             version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            log/00000001.seg has format 9, and this version of Ios reads format 8 only.
+            log/00000001.seg has format 8, and this version of Ios reads format 9 only.
             Start the version of Ios that wrote the file"#]],
     );
     check_open_error(

@@ -53,10 +53,9 @@ use crate::{
     batch::{Batch, Command},
     caller::CallerRef,
     configuration::Configuration,
-    history::{ConfigurationHistory, EpochConfiguration},
+    history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
-    level::{FIRST_LEVEL, INSIGHT_LEVEL, USERS_LEVEL},
     limits::{Limit, Limits},
     message::Refusal,
     rights::{Action, Denial, USE_OF_SESSION},
@@ -207,19 +206,13 @@ impl<S: Service> Machine<S> {
         self.service.configure(configuration);
     }
 
-    /// Applies the settings and the feature level of an epoch to the next batches.
-    pub(crate) fn enter(&mut self, epoch: &EpochConfiguration) {
-        self.configure(&epoch.configuration);
-        self.service.set_level(epoch.level);
-    }
-
     /// Adds the batch that was applied last to `history`. If a new epoch begins after that batch, applies the epoch's
     /// settings.
     #[inline]
     pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
-        if history.new_configuration_after(self.applied).is_some() {
-            self.enter(history.epoch_after(self.applied));
+        if let Some(configuration) = history.new_configuration_after(self.applied) {
+            self.configure(configuration);
         }
     }
 
@@ -238,9 +231,7 @@ impl<S: Service> Machine<S> {
             let first = crate::service::origin::first_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
-            if self.level() >= INSIGHT_LEVEL {
-                self.service.set_time_of_day(UnixTime::from_nanos(unix_ns));
-            }
+            self.service.set_time_of_day(UnixTime::from_nanos(unix_ns));
         }
         let Some(stamp) = batch.stamp() else { return };
         if self.stamp_filter.counts(index, &stamp) {
@@ -412,15 +403,6 @@ impl<S: Service> Machine<S> {
         self.origin
     }
 
-    /// The [feature level](crate::level) that a program must support to read this state. This level may exceed the
-    /// cluster's level after a restore, and in a new cluster.
-    pub(crate) fn level(&self) -> u32 {
-        if self.service.time_of_day().is_some_and(UnixTime::is_known) {
-            return INSIGHT_LEVEL;
-        }
-        if self.service.auth_status().revision > 0 { USERS_LEVEL } else { FIRST_LEVEL }
-    }
-
     /// The service's revision.
     pub fn revision(&self) -> Revision {
         self.service.revision()
@@ -478,8 +460,8 @@ impl<S: Service> Machine<S> {
                 self.capture = taken.map_or(next, |session| {
                     let (id, active, mark) = session.head();
                     part.push(PartTag::Session as u8);
-                    push_words(part, [id.index.0, u64::from(id.position), active.0, mark.0]);
-                    session.owner.into_iter().for_each(|owner| push_words(part, [owner.get()]));
+                    let owner = session.owner.map_or(0, NonZeroU64::get);
+                    push_words(part, [id.index.0, u64::from(id.position), active.0, mark.0, owner]);
                     SnapshotStage::Replies(session, mark)
                 });
                 if captured == Captured::End { Captured::Skipped } else { captured }
@@ -554,16 +536,13 @@ impl<S: Service> Machine<S> {
         let Some((tag, rest)) = part.split_first() else { return false };
         match *tag {
             tag if tag == PartTag::Session as u8 => match words(rest) {
-                Some(([index, position, active, mark], owner)) => u32::try_from(position).is_ok_and(|position| {
+                Some(([index, position, active, mark, owner], [])) => u32::try_from(position).is_ok_and(|position| {
                     let id = SessionId { index: Index(index), position };
                     // A client may acknowledge any number, so any mark is valid.
                     id.index <= self.origin.session_index(self.applied)
                         && self.sessions.len() < self.limits.sessions
                         && self.sessions.restore(id, Time(active), Sequence(mark))
-                        && match words(owner) {
-                            Some(([owner], [])) => NonZeroU64::new(owner).is_some_and(|it| self.sessions.claim(id, it)),
-                            _ => owner.is_empty(),
-                        }
+                        && NonZeroU64::new(owner).is_none_or(|owner| self.sessions.claim(id, owner))
                 }),
                 _ => false,
             },

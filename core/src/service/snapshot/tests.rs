@@ -1,7 +1,12 @@
 //! Tests of the head of a snapshot. Whole snapshots, taken under load, are covered by the store's tests.
 
 use super::*;
-use crate::{batch::Batch, ids::DiskNonce, service::tape::Tape, time::Time};
+use crate::{
+    batch::Batch,
+    ids::{DiskNonce, Epoch},
+    service::tape::Tape,
+    time::Time,
+};
 use alloc::vec;
 
 struct Fixture {
@@ -57,8 +62,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
 #[test]
 fn snapshot_with_overflowing_counter_is_rejected() {
     let fixture = Fixture::new();
-    let configurations: Vec<_> =
-        fixture.history.parts().into_iter().map(|(first, change)| (first, change.draft)).collect();
+    let configurations = fixture.history.parts();
     let restore = |head: Head, parts: &[Vec<u8>]| {
         let mut stream = vec![];
         for part in [postcard::to_allocvec(&head).unwrap()].iter().chain(parts) {
@@ -79,7 +83,7 @@ fn snapshot_with_overflowing_counter_is_rejected() {
         let words = words.iter().flat_map(|word| word.to_le_bytes());
         [tag].into_iter().chain(words).collect::<Vec<u8>>()
     };
-    let session = |index, acked_sequence| part(1, &[index, 0, 0, acked_sequence]);
+    let session = |index, acked_sequence| part(1, &[index, 0, 0, acked_sequence, 0]);
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
     assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "registered after the snapshot");
     for (index, number, is_valid) in [

@@ -5,8 +5,8 @@ use super::*;
 use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use alloc::vec::Vec;
 use iosdb_core::{
-    CallerRef, ClusterId, INSIGHT_LEVEL, Index, LeaseId, Revision, Span, Time, UnixTime,
-    service::{Access, ApplyContext, Service},
+    CallerRef, ClusterId, Index, LeaseId, Revision, Span, Time, UnixTime,
+    service::{ApplyContext, Service},
 };
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -84,11 +84,6 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
 }
 
 #[test]
-fn a_cluster_below_the_insight_level_cannot_be_followed() {
-    assert!(Store::default().check(Access::Write, &encode_list(&[Operation::Backup(BackupRequest::Follow)])).is_err());
-}
-
-#[test]
 fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     // The archive ends at time 2000, after two changes. The closure resumes the archive from a store that has made
@@ -123,7 +118,6 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
 /// has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let (mut store, lease) = (Store::default(), LeaseId(5));
-    store.set_level(INSIGHT_LEVEL);
     store.set_time_of_day(UnixTime(1000));
     let base = store.clone();
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };

@@ -1,7 +1,7 @@
 //! The format of a backup, as written by `ios backup` and `etcdctl snapshot save`, and read by `ios restore`.
 //!
 //! ```text
-//! {"cluster":"5a0c...","format":"ios-backup-2","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
+//! {"cluster":"5a0c...","format":"ios-backup-3","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
 //! the snapshot taken by `member`           without history and sessions: see `core/store/src/backup.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The name of this format, in the first line.
-pub const FORMAT: &str = "ios-backup-2";
+pub const FORMAT: &str = "ios-backup-3";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(Head::parse(line.as_bytes()), Some(head));
         assert!(line.len() < HEAD_MAX && !line.trim_end().contains('\n'));
         assert_eq!(Head::parse(line.trim_end().as_bytes()), None, "the line break is missing");
-        assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-3").as_bytes()), None);
+        assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-2").as_bytes()), None);
         assert_eq!(Head::parse(line.replace("\"member\":2", "\"member\":256").as_bytes()), None);
         assert_eq!(utc(u64::MAX), "2554-07-21T23:34:33Z");
     }

@@ -64,7 +64,7 @@ pub struct ChangePage<'a> {
     /// The oldest revision that is not compacted.
     pub oldest: Revision,
     /// The time of day of the last applied batch. No future change will have an earlier time. This is
-    /// [`UnixTime::UNKNOWN`] if the cluster does not record times of day yet.
+    /// [`UnixTime::UNKNOWN`] if no batch has had a time of day yet.
     pub now: UnixTime,
 }
 

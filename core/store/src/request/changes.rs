@@ -11,11 +11,6 @@ use crate::codec::{Codec, Cursor, push_words};
 use alloc::vec::Vec;
 use iosdb_core::Revision;
 
-/// The reason for refusing a request that needs feature level 4 (`INSIGHT_LEVEL`), because members of older versions
-/// could not execute it.
-pub const NEEDS_INSIGHT_LEVEL: &str =
-    "this request needs level 4: install this version on all members, then run `ios cluster upgrade`";
-
 /// Selects changes of the history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeQuery<'a> {

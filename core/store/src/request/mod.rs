@@ -11,7 +11,7 @@ mod transaction;
 pub(crate) mod undo;
 
 pub use arguments::{Keys, Order, Part, Put, PutLease, Range, SortBy};
-pub use changes::{ChangeQuery, NEEDS_INSIGHT_LEVEL};
+pub use changes::ChangeQuery;
 pub use operation::{Operation, is_refresh};
 pub use transaction::{Compare, Relation, Target, Transaction};
 

@@ -32,7 +32,7 @@
 //! Tags are shown in hexadecimal. Keys, values and lists are encoded as a length (u32) and that many bytes. Integers
 //! are little-endian. `flags` say which optional fields follow.
 
-use super::{Compare, Keys, Part, Put, PutLease, Range, Target, arguments::flags, leases::LeaseQuery, undo::PlanQuery};
+use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags, leases::LeaseQuery, undo::PlanQuery};
 use crate::{
     ChangeQuery,
     auth::AuthRequest,
@@ -116,8 +116,7 @@ pub enum Operation<'a> {
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
     /// Lifts the [limits](crate::WorkLimits) on how many keys the later operations in this request may compare, delete,
-    /// or attach to a lease. Such a request may pause all other requests for seconds. A request must ask for this
-    /// explicitly, so that the replay of an existing log refuses the same requests as the first execution did.
+    /// or attach to a lease. Such a request may pause all other requests for seconds.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
@@ -166,12 +165,6 @@ impl<'a> Operation<'a> {
         AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
     }
 
-    /// Whether the first operation of `request` needs [`iosdb_core::INSIGHT_LEVEL`]. Older programs cannot decode it.
-    #[inline]
-    pub(crate) fn needs_insight_level(request: &[u8]) -> bool {
-        matches!(request.first(), Some(&(CHANGES | REVISION_AT | PLAN_UNDO | DESCRIBE_LEASES | BACKUP)))
-    }
-
     /// Whether the first operation of `request` is [`Operation::Sizes`].
     #[inline]
     pub fn is_size_query(request: &[u8]) -> bool {
@@ -192,14 +185,6 @@ impl<'a> Operation<'a> {
             Operation::Backup(BackupRequest::Read { .. }) => false,
             _ => true,
         }
-    }
-
-    /// Whether the operation has a condition on [`Target::Changed`], at any depth. The operation's lists of compares
-    /// and of nested operations must be well-formed.
-    pub(crate) fn compares_changes(self) -> bool {
-        let Operation::If { compares, then, otherwise } = self else { return false };
-        compares.items().any(|compare| matches!(compare.target, Target::Changed(_)))
-            || then.items().chain(otherwise.items()).any(Operation::compares_changes)
     }
 
     /// The operation's name, for error messages.

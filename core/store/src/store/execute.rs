@@ -130,7 +130,7 @@ impl Store {
                     writer.done();
                 }
                 Operation::Backup(request) => self.execute_backup(request, writer)?,
-                Operation::Auth(request) => self.manage_users(execution.at, request, writer)?,
+                Operation::Auth(request) => self.manage_users(execution.at, request, writer),
                 read => self.read(read, Pagination::Forbidden, writer)?,
             }
         }
@@ -297,24 +297,13 @@ impl Store {
         Some(())
     }
 
-    /// Executes an auth request. If the cluster's feature level does not support users yet, the request is refused as
-    /// malformed. An older version of Ios, which cannot decode the request, gives the same reply.
-    fn manage_users(
-        &mut self,
-        at: &ApplyContext,
-        request: crate::auth::AuthRequest<'_>,
-        writer: &mut Writer<'_>,
-    ) -> Result<(), ExecutionError> {
-        if !self.users.is_available() {
-            return Err(ExecutionError::Malformed);
-        }
+    fn manage_users(&mut self, at: &ApplyContext, request: crate::auth::AuthRequest<'_>, writer: &mut Writer<'_>) {
         let before = self.users.status;
         writer.auth(self.users.execute(request, at));
         if self.users.status != before {
             self.record(StreamChange::Auth(request), self.revision);
         }
         self.count_new_quotas();
-        Ok(())
     }
 
     // ---- Leases.

@@ -28,9 +28,7 @@ pub(crate) use snapshot::{is_change, is_head};
 pub(crate) use stream::point_in;
 
 use crate::{
-    Keys, List, Metadata, NEEDS_INSIGHT_LEVEL, Operation, Pair, Range, Watch, WorkLimits,
-    auth::NEEDS_UPGRADE,
-    is_refresh,
+    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits, is_refresh,
     reply::{self, Writer},
     request,
 };
@@ -39,8 +37,7 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, INSIGHT_LEVEL, LeaseId, Revision, Span, Time, USERS_LEVEL,
-    UnixTime,
+    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -287,11 +284,6 @@ impl Service for Store {
         self.history_bytes = configuration.history_bytes();
     }
 
-    fn set_level(&mut self, level: u32) {
-        self.users.has_level = level >= USERS_LEVEL;
-        self.stamps.has_level = level >= INSIGHT_LEVEL;
-    }
-
     fn time_of_day(&self) -> Option<UnixTime> {
         Some(self.stamps.now)
     }
@@ -393,15 +385,6 @@ impl Service for Store {
         }
         if access == Access::Read && required_access == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
-        }
-        if access == Access::Write && !self.users.is_available() && Operation::auth_of(request).is_some() {
-            return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
-        }
-        if access == Access::Write
-            && !self.has_insight_level()
-            && (Operation::needs_insight_level(request) || List::new(request).items().any(Operation::compares_changes))
-        {
-            return Err(RequestError::Invalid(NEEDS_INSIGHT_LEVEL.to_string()));
         }
         self.check_sizes(List::new(request))?;
         self.check_alarms(List::new(request))

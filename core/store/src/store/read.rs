@@ -218,10 +218,6 @@ impl Store {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
             let compared_bytes = match (range.order.by, entry) {
-                // All members must charge the same number of visits, but older versions do not charge for compared
-                // bytes. So bytes are charged only while authentication is enabled, because no member can run such an
-                // old version then.
-                _ if !self.users.status.is_enabled => 0,
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),
                 _ => 0,

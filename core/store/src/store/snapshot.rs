@@ -1,13 +1,13 @@
 //! Snapshots of the store, part by part.
 //!
 //! ```text
-//! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
+//! head    00  revision  log time  compacted revision  position of the first change  next lease id  alarm...
 //! stream  30 and 31, if there ever was a request about backups: see [`super::stream`]
 //! users   40 to 47, if there ever was a user or role: see [`super::users`]
-//! stamps  20 to 22, if a batch had a time of day: the clock, the authors, and the stamps of leases
+//! stamps  20 to 22: the clock, the authors, and the stamps of leases
 //! lease   01  id  ttl  end                                                                  in the order of ids
-//! entry   02  key  created  modified  version  lease  change  [stamp]  value                in the order of keys
-//! change  03  revision  is_deletion u8  [stamp]  key  existed u8  [previous entry, without its key]   oldest first
+//! entry   02  key  created  modified  version  lease  change  stamp  value                in the order of keys
+//! change  03  revision  is_deletion u8  stamp  key  existed u8  [previous entry, without its key]   oldest first
 //! ```
 //! Each line describes a kind of part. The numbers after the name are the part's tag bytes, in hexadecimal. Fields in
 //! brackets are optional. A *stamp* is the time of day and the author of a change.
@@ -43,8 +43,8 @@ const CHANGE: u8 = 3;
 
 /// Whether a snapshot part has the form of the head, which is the first part that the store writes.
 pub(crate) fn is_head(part: &[u8]) -> bool {
-    let is_long_form = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
-    part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
+    let has_length = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
+    part.first() == Some(&HEAD) && has_length
 }
 
 /// Whether a part records a past change: a change in the history, or a row of the backup [`stream`].
@@ -59,7 +59,6 @@ pub(super) struct SnapshotProgress {
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
     stage: SnapshotStage,
-    has_stamps: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,13 +78,10 @@ impl Store {
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
-        if self.leases.id_counter > 0 || !self.alarms.is_empty() {
-            push_words(&mut head, [self.leases.id_counter]);
-            self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
-        }
-        let (entries, has_stamps) = (Capture::begin(), self.stamps.now.is_known());
-        self.snapshot_progress =
-            Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases, has_stamps });
+        push_words(&mut head, [self.leases.id_counter]);
+        self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
+        let entries = Capture::begin();
+        self.snapshot_progress = Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
@@ -100,7 +96,6 @@ impl Store {
         if let Some(captured) = self.stamps.snapshot_next(part) {
             return captured;
         }
-        let has_stamps = snapshot_progress.has_stamps;
         let (captured, next) = match snapshot_progress.stage {
             SnapshotStage::Leases => {
                 let take = |lease: LeaseId, expiry: Expiry| {
@@ -114,12 +109,12 @@ impl Store {
                 let take = |key: &Key, entry: &Entry| {
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
-                    encode_entry(part, entry, has_stamps);
+                    encode_entry(part, entry);
                 };
                 (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let captured = self.history.snapshot_next(|change| encode_change(part, change, has_stamps));
+                let captured = self.history.snapshot_next(|change| encode_change(part, change));
                 if captured == Captured::End {
                     self.end_snapshot();
                 }
@@ -152,10 +147,7 @@ impl Store {
                 let (compacted, first) = (Revision(read_counter(&mut part)?), Position(read_counter(&mut part)?));
                 (self.revision, self.log_time) = (revision, log_time);
                 self.history = History::new(first, compacted);
-                if !part.is_empty() {
-                    self.leases.id_counter =
-                        read_counter(&mut part).filter(|counter| *counter > 0 || !part.is_empty())?;
-                }
+                self.leases.id_counter = read_counter(&mut part)?;
                 while !part.is_empty() {
                     self.set_alarm(Alarm::decode(&mut part)?, true)?;
                 }
@@ -202,26 +194,22 @@ impl Store {
 }
 
 /// Encodes all of an entry except its key: the metadata, the history position, the stamp and the value.
-fn encode_entry(part: &mut Vec<u8>, entry: &Entry, has_stamps: bool) {
+fn encode_entry(part: &mut Vec<u8>, entry: &Entry) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
-    if has_stamps {
-        part.extend_from_slice(&entry.stamp.0);
-    }
+    part.extend_from_slice(&entry.stamp.0);
     part.extend_from_slice(&entry.value);
 }
 
-fn encode_change(part: &mut Vec<u8>, change: &Change, has_stamps: bool) {
+fn encode_change(part: &mut Vec<u8>, change: &Change) {
     part.push(CHANGE);
     push_words(part, [change.revision.0]);
     part.push(u8::from(change.is_deletion));
-    if has_stamps {
-        part.extend_from_slice(&change.stamp.0);
-    }
+    part.extend_from_slice(&change.stamp.0);
     push_bytes(part, change.key.as_slice());
     part.push(u8::from(change.before.is_some()));
     if let Some(before) = &change.before {
-        encode_entry(part, before, has_stamps);
+        encode_entry(part, before);
     }
 }
 

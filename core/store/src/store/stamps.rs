@@ -1,6 +1,6 @@
 //! Stamps: the time of day and the author of each entry, change and lease. Stamps are part of the replicated state.
 //!
-//! Until the store has executed a batch that carries a time of day, stamps add nothing to snapshots or to the hash.
+//! Until the store has executed a batch that carries a time of day, times and authors are unknown.
 
 use super::{
     Store,
@@ -27,10 +27,6 @@ pub(super) const GRANT: u8 = 34;
 
 /// The latest time that fits into a [`PackedStamp`]. It is in the year 2109.
 const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
-/// The value of `Stamps::now` after a restore from a backup, until the log entry that starts the restored cluster is
-/// executed. `UnixTime::UNKNOWN` would not do, because only a known time shows that the state has reached
-/// `INSIGHT_LEVEL`.
-const RESTORED: UnixTime = UnixTime(1);
 
 /// A time and the id of an author, packed into seven bytes so that they fit into the padding of the struct that stores
 /// a change. In the default value, both the time and the author are unknown.
@@ -63,8 +59,6 @@ impl PackedStamp {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stamps {
-    /// Whether a change of the configuration has raised the cluster to [`iosdb_core::INSIGHT_LEVEL`].
-    pub has_level: bool,
     /// The highest time of day of any batch.
     pub now: UnixTime,
     /// When this cluster began to record stamps: the time of day, and the store's revision at that moment.
@@ -95,7 +89,7 @@ impl Stamps {
 
     /// Advances the clock to `time`, unless the clock is ahead. `revision` is the store's current revision.
     pub fn set_time(&mut self, time: UnixTime, revision: Revision) {
-        let is_first = self.now <= RESTORED;
+        let is_first = !self.now.is_known();
         self.now = self.now.max(time.min(LAST_TIME));
         if is_first && self.now.is_known() {
             self.since = (self.now, revision);
@@ -105,7 +99,7 @@ impl Stamps {
     /// Prepares for a restored cluster, which has no history. The clock is reset, so a restore also corrects a clock
     /// that has jumped into the future.
     pub fn forget_history(&mut self) {
-        self.now = self.now.min(RESTORED);
+        self.now = UnixTime::UNKNOWN;
         self.authors.collect(Revision(u64::MAX));
     }
 
@@ -140,7 +134,7 @@ impl Stamps {
 
     /// Sets or removes the stamp of a lease. Returns the previous one.
     pub fn set_grant(&mut self, lease: LeaseId, stamp: Option<PackedStamp>) -> Option<PackedStamp> {
-        let stamp = stamp.filter(|_| self.now.is_known());
+        let stamp = stamp.filter(|stamp| stamp.time().is_known());
         stamp.into_iter().for_each(|stamp| self.authors.count(stamp.author(), 1, Revision(0)));
         self.grants.set(lease.0, stamp).inspect(|before| self.authors.count(before.author(), -1, Revision(0)))
     }
@@ -151,12 +145,12 @@ impl Stamps {
 
     pub fn hash_with(&self, state: u64) -> u64 {
         let ([now, time, revision], tables) = (self.clock(), self.authors.names.hash ^ self.grants.hash);
-        if self.now.is_known() { hash_words([state, now, time, revision, tables]) } else { state }
+        hash_words([state, now, time, revision, tables])
     }
 
     /// Starts a snapshot if `should_start` is true. Otherwise aborts the snapshot in progress.
     pub fn capture(&mut self, should_start: bool) {
-        self.captured_clock = (should_start && self.now.is_known()).then(|| self.clock());
+        self.captured_clock = should_start.then(|| self.clock());
         self.authors.names.capture(should_start);
         self.grants.capture(should_start);
     }
@@ -173,14 +167,14 @@ impl Stamps {
 
     /// Restores one part of a snapshot. Returns `None` if the part is invalid.
     pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
-        match (tag, self.now.is_known()) {
-            (CLOCK, false) => {
-                self.now = part.u64().map(UnixTime).filter(|now| (RESTORED..=LAST_TIME).contains(now))?;
+        match tag {
+            CLOCK if !self.now.is_known() => {
+                self.now = part.u64().map(UnixTime).filter(|now| *now <= LAST_TIME)?;
                 self.since = (UnixTime(part.u64()?), Revision(part.u64()?));
                 part.is_empty().then_some(())
             }
-            (AUTHOR, true) => self.authors.restore(part.rest()),
-            (GRANT, true) => {
+            AUTHOR => self.authors.restore(part.rest()),
+            GRANT => {
                 let (lease, stamp) = self.grants.decode(part.rest())?;
                 self.authors.exists(stamp.author()).then(|| _ = self.set_grant(LeaseId(lease), Some(stamp)))
             }
@@ -188,21 +182,13 @@ impl Stamps {
         }
     }
 
-    /// Decodes the stamp of an entry or a change. Entries and changes have stamps only in a snapshot that has a clock.
+    /// Decodes the stamp of an entry or a change.
     pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedStamp> {
-        if !self.now.is_known() {
-            return Some(PackedStamp::default());
-        }
         part.array().map(PackedStamp).filter(|stamp| self.authors.exists(stamp.author()))
     }
 }
 
 impl Store {
-    /// Whether all members can execute the requests of [`iosdb_core::INSIGHT_LEVEL`].
-    pub fn has_insight_level(&self) -> bool {
-        self.stamps.has_level || self.stamps.now.is_known()
-    }
-
     /// The stamp of a key's last write. The stamp is kept even after that write is compacted. `None` if the key does
     /// not exist.
     pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {

@@ -157,9 +157,6 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let (end, state) = (self.stream_end(), &mut self.stream.state);
         match request {
-            // While the store has no time of day, some member may still run an older version. The older version refuses
-            // the request, so this version must refuse it too.
-            _ if !end.time.is_known() => return Err(ExecutionError::Malformed),
             // `Read` must not be executed as a write: its result depends on which compacted changes are still in
             // memory, and that differs between members.
             BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),

@@ -170,10 +170,3 @@ fn a_plan_from_a_merge_with_another_store_equals_the_plan_from_the_history() {
     cluster.finish(Applier::new(&steps.into()));
     assert_eq!(cluster.state(), "b=1 c=1 d=1 m=1 o=1 p=1");
 }
-
-#[test]
-fn restoring_a_deleted_key_is_refused_below_the_insight_level() {
-    let mut cluster = Cluster::after(&["put a 1", "delete a"]);
-    let (access, request) = Applier::new(&cluster.plan(revisions(3, 3)).unwrap()).request().unwrap();
-    assert_eq!(Store::default().check(access, &request), Err(RequestError::Invalid(crate::NEEDS_INSIGHT_LEVEL.into())));
-}

@@ -1,7 +1,5 @@
-//! The service `Auth`. If the cluster's feature level is below `USERS_LEVEL`, the first change to users or roles raises
-//! the level.
+//! The service `Auth`.
 
-use super::cluster;
 use crate::{
     calls::{Call, auth_reply},
     error::{self, Code, Error},
@@ -11,25 +9,12 @@ use crate::{
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use iosdb_core::{
-    Credentials, Edit, USERS_LEVEL,
-    client::ExecutionMode,
-    message::{ReadMode, Refusal},
-    rights::AuthStatus,
-};
-use iosdb_store::auth::{Allow, AuthReply, AuthRequest, NEEDS_UPGRADE, Permission};
+use iosdb_core::{Credentials, client::ExecutionMode, message::ReadMode, rights::AuthStatus};
+use iosdb_store::auth::{Allow, AuthReply, AuthRequest, Permission};
 
 async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {
     let mode = if request.writes() { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
-    let (revision, reply) = match call.execute(mode, request.to_bytes()).await {
-        Err(error) if error == Refusal::Invalid(NEEDS_UPGRADE.into()).into() => {
-            cluster::change(call, Edit { level: USERS_LEVEL, ..Edit::default() }).await?;
-            // Read barrier: wait until this member has applied the new level.
-            call.current_revision().await?;
-            call.execute(mode, request.to_bytes()).await?
-        }
-        result => result?,
-    };
+    let (revision, reply) = call.execute(mode, request.to_bytes()).await?;
     Ok((call.header(revision), auth_reply(&reply)??))
 }
 

@@ -88,7 +88,7 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
 /// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
 /// is still catching up, or a leadership transfer.
-pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
+async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.with_member(MemberStatus::is_learner) {
         return Err(error::NOT_SUPPORTED_FOR_LEARNER);
     }

@@ -16,7 +16,7 @@ use crate::{
     messages::iospb::{LocksRequest, LocksResponse, UndoRequest, UndoResponse},
 };
 use iosdb_core::{
-    Caller, INSIGHT_LEVEL, LeaseId, Span,
+    Caller, LeaseId, Span,
     service::{Access, Service},
 };
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
@@ -300,7 +300,6 @@ fn unread_ranges_of_one_user_do_not_block_a_large_request_of_another_user() {
 fn the_writes_of_an_undo_count_against_the_request_memory() {
     let mut world = world_with(1, 10_000);
     put(&mut world, "k00", 1);
-    world.store.set_level(INSIGHT_LEVEL);
     world.reconnect_with(Limits { request_memory_max: 25_000, ..Limits::default() });
     let mut calls = [(); 4].map(|()| world.open("/iospb.Undo/Undo", &[]));
     calls.iter_mut().for_each(|call| call.send(&UndoRequest { revision: 3, ..Default::default() }));

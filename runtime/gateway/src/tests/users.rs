@@ -10,7 +10,7 @@ use crate::{
     services::health::HealthCheckRequest,
 };
 use iosdb_core::{
-    Caller, Principal, Span, USERS_LEVEL,
+    Caller, Principal, Span,
     message::{Body, ReadMode},
     rights::Right,
     service::{Access, Service},
@@ -24,7 +24,6 @@ fn world_with(gateway: Gateway) -> World {
     let mut world = World { gateway, ..World::new() };
     world.gateway.connect(CONNECTION);
     world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user("ada").unwrap());
-    world.store.set_level(USERS_LEVEL);
     for request in [
         AuthRequest::AddUser { name: "root", password: Some("hash") },
         AuthRequest::GrantRole { user: "root", role: "root" },

@@ -603,7 +603,7 @@ pub(super) mod tests {
         "replace n",
         "upgrades=on",
         "wall_clocks=on",
-        "level=3",
+        "level=2",
         "users=on",
         "spares=",
         "members n",

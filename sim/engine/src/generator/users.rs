@@ -1,11 +1,8 @@
 //! Decides at random whether the clients of a run authenticate as users.
 
 use super::{Draw, skip_restore_if_faults_target_indexes};
-use crate::scenario::{
-    Condition, Line, Scenario,
-    faults::{Reconfigure, Retry, Settings},
-};
-use iosdb_core::{Epoch, Limits, Span, Time, USERS_LEVEL};
+use crate::scenario::Scenario;
+use iosdb_core::Limits;
 
 /// Enables users in a third of the scenarios in which several clients can send random requests or etcd calls.
 pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
@@ -27,12 +24,6 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     }
     cluster.restored |= draw.one_in(4);
     skip_restore_if_faults_target_indexes(scenario);
-    if !scenario.cluster.restored {
-        let every = Span(scenario.cluster.options.election_timeout.0 / 4).max(Retry::EVERY_MIN);
-        let settings = Settings { values: Vec::new(), level: Some(USERS_LEVEL) };
-        let action = Reconfigure { retry: Retry { until: Epoch(1), every }, settings }.into();
-        scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action });
-    }
 }
 
 #[cfg(test)]

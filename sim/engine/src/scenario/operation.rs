@@ -188,9 +188,8 @@ pub struct Workload {
     pub undo: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
-    /// Whether the first client turns authentication on, and changes the rights of the others. The cluster must
-    /// either be upgraded to the feature level that supports users, or be restored from a backup. In a run with this
-    /// setting, that backup already contains users.
+    /// Whether the first client turns authentication on, and changes the rights of the others. If the cluster is
+    /// restored, its backup already contains users.
     pub users: bool,
     pub etcd: EtcdWorkload,
 }

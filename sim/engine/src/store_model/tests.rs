@@ -65,7 +65,7 @@ impl Comparison {
         let caller =
             caller.with_user(random.pick::<&str>(&["", "ada"])).unwrap().with_program(random.pick(&["", "a", "b"]));
         let at = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
-        // The first batches have no time of day, as in a cluster that has not been upgraded yet.
+        // The first batches have no time of day, as with a driver that provides none.
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
         self.store.set_time_of_day(time);
         self.model.set_time_of_day(time);

@@ -155,10 +155,6 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.summarize(action))
         }
 
-        fn set_level(&mut self, level: u32) {
-            delegate!(self, service => service.set_level(level));
-        }
-
         fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
             delegate!(self, service => service.watched_keys(watch))
         }

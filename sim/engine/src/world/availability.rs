@@ -28,7 +28,7 @@
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, NEWEST_LEVEL, Node, NodeId, NodeSet, Note, Options,
+    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL,
     Span, Time, View,
     message::{
         Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
@@ -288,7 +288,7 @@ impl World {
     pub(super) fn observe_level(&mut self, id: NodeId, message: &PeerMessage) {
         let level = self.processes[usize::from(id.0)].level;
         let is_refused = matches!(message, PeerMessage::Refused { why: LinkRefusal::Version, .. });
-        if level < NEWEST_LEVEL && (is_refused || message.level() > level) {
+        if level < SYNTHETIC_LEVEL && (is_refused || message.level() > level) {
             self.availability.disturb(id, self.queue.now());
         }
     }

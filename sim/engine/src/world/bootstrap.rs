@@ -3,7 +3,7 @@
 use super::{World, users::SETUP};
 use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
-    CallerRef, Configuration, DiskAction, DiskNonce, Index, Input, NodeId, Time, USERS_LEVEL,
+    CallerRef, Configuration, DiskAction, DiskNonce, Index, NodeId, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{ApplyContext, Machine, Service},
@@ -35,7 +35,6 @@ impl World {
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let (mut service, setup) = (self.empty_service(), SETUP.map(|request| request.to_bytes()));
         if self.scenario.workload.users {
-            service.set_level(USERS_LEVEL);
             let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
             setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));
         }
@@ -51,10 +50,10 @@ impl World {
     /// The time of day on the machine of a member. The clocks of different machines may be weeks apart, and each
     /// clock jumps at every restart. A restored cluster offsets its revisions by the time of day in microseconds. That
     /// offset is always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a history.
-    pub(super) fn time_of_day(&self, id: NodeId) -> Input {
+    pub(super) fn time_of_day(&self, id: NodeId) -> u64 {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gap_count = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
-        Input::TimeOfDay { unix_ns: (gap_count * RESTORE_GAP + 1) * 1000 }
+        (gap_count * RESTORE_GAP + 1) * 1000
     }
 
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member

@@ -229,9 +229,9 @@ impl World {
         if matches!(input, Input::Disk { result: DiskResult::Failed(DiskError::Full), .. }) {
             process.disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL);
         }
-        let time_of_day = time_of_day.filter(|_| node.origin().is_waiting());
-        if let Some(time_of_day) = time_of_day.or(wall_clock.map(|unix_ns| Input::TimeOfDay { unix_ns })) {
-            node.step(local_time, time_of_day, &mut outputs);
+        let unix_ns = wall_clock.filter(|_| !node.origin().is_waiting()).or(time_of_day);
+        if let Some(unix_ns) = unix_ns {
+            node.step(local_time, Input::TimeOfDay { unix_ns }, &mut outputs);
         }
         let options = &self.scenario.cluster.options;
         process.leader_contact.on_input(local_time, options, node, &input);
@@ -242,7 +242,7 @@ impl World {
         }
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
-        wall_clock.into_iter().for_each(|unix_ns| self.record_proposal_times(unix_ns, &outputs));
+        unix_ns.into_iter().for_each(|unix_ns| self.record_proposal_times(id, unix_ns, &outputs));
         self.end_model_step(id, step_start, &outputs);
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();

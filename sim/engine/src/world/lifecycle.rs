@@ -227,15 +227,7 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
-        let older_level = || {
-            self.choose.between(
-                1,
-                u64::from(iosdb_core::NEWEST_LEVEL) - 1,
-                Stream::SoftwareVersion,
-                &[rng_key[0], rng_key[1], 1],
-            )
-        };
-        process.level = if is_older { older_level() as u32 } else { iosdb_core::NEWEST_LEVEL };
+        process.level = if is_older { iosdb_core::NEWEST_LEVEL } else { iosdb_core::SYNTHETIC_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };

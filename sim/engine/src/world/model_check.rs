@@ -227,6 +227,8 @@ impl World {
             && start == index
         {
             model.start_restored(first);
+            // The first revision is the time of day in microseconds.
+            model.set_time_of_day(UnixTime(first / 1000));
             self.change_log.begin(Revision(first));
         }
         if let Some(time) = time_of_day {

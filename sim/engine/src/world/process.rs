@@ -97,7 +97,7 @@ impl Process {
     pub fn new(id: NodeId, peers: usize) -> Self {
         Self {
             id,
-            level: iosdb_core::NEWEST_LEVEL,
+            level: iosdb_core::SYNTHETIC_LEVEL,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),

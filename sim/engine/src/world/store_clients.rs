@@ -91,10 +91,7 @@ impl World {
             let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
-                // Reads of the history always get a read mode. Without one they would go through the log, and
-                // members refuse that until the cluster has reached the feature level that records the time of each
-                // change.
-                (requests.history_request(), mode.or(Some(ReadMode::Leader)))
+                (requests.history_request(), mode)
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)
             }

@@ -23,10 +23,13 @@ impl World {
 
     /// Records `unix_ns`, the leader's wall-clock time, for each batch in `outputs` that is proposed for the first
     /// time.
-    pub(super) fn record_proposal_times(&mut self, unix_ns: u64, outputs: &[Output]) {
+    pub(super) fn record_proposal_times(&mut self, id: NodeId, unix_ns: u64, outputs: &[Output]) {
         for output in outputs {
             if let Output::Note(Note::Proposed { digest, .. }) = output {
-                self.model_check.proposal_times.entry(*digest).or_insert(UnixTime::from_nanos(unix_ns));
+                // The entry that starts a restored cluster has no stamp.
+                let is_start = self.scenario.cluster.restored && *digest == Batch::start(self.time_of_day(id)).digest();
+                let time = if is_start { UnixTime::UNKNOWN } else { UnixTime::from_nanos(unix_ns) };
+                self.model_check.proposal_times.entry(*digest).or_insert(time);
             }
         }
     }
@@ -35,9 +38,7 @@ impl World {
     /// batch carries no time of day.
     pub(super) fn check_time_of_day(&self, digest: Digest, timed_batch: Option<&Batch>) -> Result<UnixTime, String> {
         let time = timed_batch.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
-        // During a rolling upgrade or after a restore, the cluster may be below the feature level that adds stamps.
-        let may_lack_time = timed_batch.is_none() && (self.scenario.cluster.upgrades || self.scenario.cluster.restored);
-        match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time && !may_lack_time) {
+        match self.model_check.proposal_times.get(&digest).filter(|clock| **clock != time) {
             Some(clock) => {
                 Err(format!("executes {digest} with the time {time}, but its leader's clock showed {clock}"))
             }

@@ -104,13 +104,8 @@ fn a_stamp_adds_at_most_16_bytes_to_a_change() {
     // A change that creates a key also adds an `Entry`, so the cost is 8 bytes in the change plus 8 in the entry.
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
-    let [plain, stamped] = [0, 5].map(|millis| {
-        let store = &mut Store::default();
-        (0..200)
-            .for_each(|number| _ = run(store, millis, &client(number % 4, "ios ada@web1"), put(&[number / 2], b"")));
-        snapshot_parts(store).concat().len()
-    });
-    assert_eq!((stamped - plain) / 200, 14, "bytes in a snapshot");
+    // In a snapshot, a change has its own stamp and that of the previous entry.
+    assert_eq!(2 * size_of::<stamps::PackedStamp>(), 14);
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn is_for_members(request: AuthRequest<'_>) -> bool {
 impl Store {
     #[inline]
     pub(in crate::store) fn check_rights(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
-        let is_allowed = if self.users.is_available() && auth_request(action).is_some_and(is_for_members) {
+        let is_allowed = if auth_request(action).is_some_and(is_for_members) {
             caller.principal() == Principal::Member
         } else {
             !self.users.status.is_enabled || self.allows(caller, action)?

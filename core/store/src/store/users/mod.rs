@@ -55,8 +55,6 @@ struct User {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Users {
     pub status: AuthStatus,
-    /// Whether the cluster's level (the version of its log format) supports users.
-    pub has_level: bool,
     users: Table<String, User, USER>,
     roles: Table<String, Role, ROLE>,
     tokens: Tokens,
@@ -74,12 +72,6 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Whether auth requests are supported. The level alone does not decide this: a restored cluster starts at the
-    /// first level, but may already have users.
-    pub fn is_available(&self) -> bool {
-        self.has_level || self.status.revision > 0
-    }
-
     /// Combines `state`, the hash of the rest of the store, with the hash of the users, roles and other tables here.
     pub fn hash_with(&self, state: u64) -> u64 {
         let AuthStatus { is_enabled, revision } = self.status;

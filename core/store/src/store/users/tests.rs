@@ -11,7 +11,7 @@ use crate::{
 };
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
-    Caller, Index, LeaseId, Revision, Span, Time, USERS_LEVEL, UnixTime,
+    Caller, Index, LeaseId, Revision, Span, Time, UnixTime,
     backup::RestoredLeases,
     rights::{Action, Denial, Right, UserLimits},
     service::{Access, ApplyContext, Captured, Service},
@@ -37,7 +37,6 @@ impl Harness {
     /// without permissions.
     fn new() -> Self {
         let mut it = Self { store: Store::default(), index: 0, now: Time::ZERO };
-        it.store.set_level(USERS_LEVEL);
         for name in ["root", "ada", "bob"] {
             it.manage(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
             it.manage(AuthRequest::AddRole { name }).unwrap();
@@ -91,17 +90,6 @@ impl Harness {
 
 const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(1 << 20) };
-
-#[test]
-fn auth_request_before_upgrade_fails_as_in_older_versions() {
-    let mut it = Harness { store: Store::default(), index: 0, now: Time::ZERO };
-    let (request, hash) = (AuthRequest::AddRole { name: "r" }.to_bytes(), it.store.fingerprint());
-    assert!(it.store.check(Access::Write, &request).is_err());
-    let reply = it.send(&Caller::ANONYMOUS, &request).unwrap();
-    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Malformed)));
-    it.store.set_level(USERS_LEVEL);
-    assert_eq!((it.store.check(Access::Write, &request), it.store.fingerprint()), (Ok(()), hash));
-}
 
 #[test]
 fn root_cannot_be_removed_while_authentication_is_enabled() {
@@ -239,7 +227,6 @@ fn snapshots_keep_users_and_a_restore_drops_tokens() {
     while it.store.snapshot_next(&mut part) != Captured::End {
         assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
     }
-    copy.set_level(USERS_LEVEL);
     assert_eq!((&copy.users, copy.fingerprint()), (&before.store.users, before.store.fingerprint()));
     assert_ne!(copy.fingerprint(), it.store.fingerprint());
     it.store.audit().unwrap();

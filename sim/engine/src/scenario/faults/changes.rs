@@ -70,8 +70,8 @@ impl Argument for Settings {
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         check::require(
-            self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::NEWEST_LEVEL).contains(&level)),
-            || format!("the level must be within {} to {}", iosdb_core::FIRST_LEVEL, iosdb_core::NEWEST_LEVEL),
+            self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::SYNTHETIC_LEVEL).contains(&level)),
+            || format!("the level must be within {} to {}", iosdb_core::FIRST_LEVEL, iosdb_core::SYNTHETIC_LEVEL),
         )?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())

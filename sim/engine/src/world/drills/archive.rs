@@ -25,8 +25,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    CallerRef, ClusterId, Configuration, ConfigurationDraft, DEFAULT_HISTORY_BYTES, INSIGHT_LEVEL, Index, Input,
-    LeaseId, NodeId, QuorumSpec, Revision, Span, Time, UnixTime,
+    CallerRef, ClusterId, Configuration, ConfigurationDraft, DEFAULT_HISTORY_BYTES, Index, Input, LeaseId, NodeId,
+    QuorumSpec, Revision, Span, Time, UnixTime,
     audit::{self, AuditResult, Inconsistency},
     backup::{Restoration, RestoredLeases},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
@@ -107,9 +107,8 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     run.drill.audit()
 }
 
-/// Formats the disks with a state that already has a user. A new cluster could add a user only after an upgrade.
+/// Formats the disks with a state that already has a user.
 fn restore_with_user(drill: &mut Drill, mut store: Store) {
-    store.set_level(INSIGHT_LEVEL);
     store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns));
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     store.apply(&at, &SETUP[0].to_bytes(), &mut Vec::new());

@@ -15,8 +15,8 @@ use crate::{
     subject::{AnyService, Random},
 };
 use iosdb_core::{
-    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, FIRST_LEVEL, Input,
-    NEWEST_LEVEL, NodeId, NodeSet, Options, QuorumSpec, Setting,
+    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, FIRST_LEVEL, Input, NodeId,
+    NodeSet, Options, QuorumSpec, SYNTHETIC_LEVEL, Setting,
     audit::{self, AuditResult, Inconsistency},
     journal,
     message::{Admin, ClientRequest, ClientResponse},
@@ -35,7 +35,8 @@ struct Situation {
 
 pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let size = 1 + random.below(MEMBERS_MAX.into()) as u8;
-    let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
+    let mut drill =
+        Drill::new(configuration_of(size, QuorumSpec::Majority), Options { level: SYNTHETIC_LEVEL, ..options });
     drill.start_all()?;
     drill.write(&[Operation::put(b"first", b"value")])?;
     let members = drill.cluster.ids();
@@ -45,7 +46,7 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let (quorum, window) = (random.pick(&quorums[..]).clone(), 1 + random.below(4));
     let quorum = if random.below(2) == 0 { quorum } else { QuorumSpec::Majority };
     edit.settings = vec![Setting::Quorum(quorum.clone()), Setting::Window(window)];
-    edit.level = *random.pick(&[FIRST_LEVEL, NEWEST_LEVEL]);
+    edit.level = *random.pick(&[FIRST_LEVEL, SYNTHETIC_LEVEL]);
     let members = members.union(edit.add).difference(edit.remove);
     let old_draft = drill.cluster.configuration.draft().clone();
     let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window, ..old_draft };
