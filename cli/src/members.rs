@@ -14,7 +14,7 @@ use iosdb_client::{
 };
 use iosdb_core::{
     ClusterId, Epoch, NodeId, Span, Time,
-    message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, extended_report, is_address},
+    message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -192,7 +192,7 @@ impl PolledMember {
     fn ask(endpoint: String, timeout: Span) -> Self {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(extended_report::TAG, Admin::Report), timeout);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(1, Admin::Report), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),

@@ -5,7 +5,7 @@ use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 /// The id of a member, from 0 to 63. A configuration change may give the id to a new member with another disk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct NodeId(pub u8);
 
@@ -138,7 +138,7 @@ impl Epoch {
 
 /// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only the member `node` may lead the
 /// view, and it may become leader of that view only once.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct View {
     /// The ballot number, which increases with each election attempt. The upper bits are the epoch, so that every
     /// comparison of views compares epochs first.

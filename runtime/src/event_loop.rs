@@ -33,7 +33,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time, UnixTime,
-    message::{ClientResponse, Host, PeerMessage, Refusal, Report, extended_report},
+    message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
 };
@@ -461,11 +461,8 @@ impl<S: Service> EventLoop<S> {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
             match output {
-                Output::Reply { response: ClientResponse::Report { tag, report }, .. } => {
+                Output::Reply { response: ClientResponse::Report { report, .. }, .. } => {
                     **report = self.report(now);
-                    if *tag != extended_report::TAG {
-                        (report.usage.backup, report.host.future_time) = (None, None);
-                    }
                 }
                 Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => match refusal {
                     Refusal::Overloaded { .. } => self.overload_refusals += 1,

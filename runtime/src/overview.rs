@@ -37,7 +37,6 @@ pub struct Overview {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Answer {
     pub(crate) load: Load,
-    #[serde(with = "iosdb_core::message::extended_report")]
     pub report: Report,
 }
 

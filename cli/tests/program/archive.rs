@@ -6,11 +6,6 @@ use crate::fixture::{
     archive::{Archive, moment},
     eventually,
 };
-use iosdb_client::driver::{ask, ask_report};
-use iosdb_core::{
-    Span,
-    message::{Admin, ClientRequest, ClientResponse},
-};
 use iosdb_store::archive::Object;
 use std::{fs, path::PathBuf, process::Command};
 
@@ -170,17 +165,6 @@ fn a_history_that_needs_several_replays_has_each_change_once() {
     let text = archive.expect(&cluster, "history conf/a --archive TARGET", 0, "(1500000 bytes)");
     let revisions: Vec<u64> = text.lines().filter_map(|row| row.split(' ').next()?.parse().ok()).collect();
     assert_eq!(revisions, Vec::from_iter((2..=98).rev()));
-}
-
-/// Older clients cannot decode the report's field about the last backup. A request with tag 0 imitates such a client.
-#[test]
-fn an_older_client_gets_its_report_without_the_last_backup() {
-    let (cluster, archive) = start("");
-    archive.expect(&cluster, "backup TARGET", 0, "revision 2");
-    let (address, timeout) = (cluster.client_address(0), Span::secs(20));
-    assert!(ask_report(address, timeout).unwrap().usage.backup.is_some());
-    let answer = ask(address, &ClientRequest::new(0, Admin::Report), timeout);
-    assert!(matches!(answer, Ok(ClientResponse::Report { report, .. }) if report.usage.backup.is_none()));
 }
 
 #[test]

@@ -283,7 +283,6 @@ pub enum ClientResponse<P = Bytes> {
     Report {
         /// From the request.
         tag: u64,
-        #[serde(with = "super::extended_report")]
         report: Box<Report>,
     },
     /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless they

@@ -9,6 +9,7 @@ mod peer;
 mod report;
 mod snapshot;
 mod survey;
+mod tagged;
 
 pub use crate::{
     address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
@@ -24,7 +25,7 @@ pub use peer::{
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Host, LastBackup, Launch, Refusals, Report, Role, Status, Storage, Usage,
-    Utilization, extended_report,
+    Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};
 pub use survey::{SurveyMessage, Topic};

@@ -1,5 +1,6 @@
 //! The status that a member reports to operators. `ios status`, `ios health` and `ios doctor` are based on it.
 
+use super::tagged::tagged;
 use crate::{
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Span, Time},
@@ -10,9 +11,10 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The current role of a node in its cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum Role {
     /// The node is making its new incarnation durable.
+    #[default]
     Opening,
     /// The node waits for the other initial members of a new cluster.
     Bootstrapping,
@@ -57,7 +59,7 @@ impl fmt::Display for Role {
 }
 
 /// The status of a node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
     pub node: NodeId,
     /// Counts the starts of the node's process.
@@ -91,8 +93,13 @@ pub struct Status {
     pub log_incomplete: bool,
 }
 
+tagged!(Status {
+    1 node, 2 incarnation, 3 cluster, 4 role, 5 view, 6 leader, 7 members, 8 reachable, 9 commit_index, 10 applied,
+    11 last, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unknown, 17 log_incomplete,
+});
+
 /// A node's status and load, and the state of its process, disk and machine.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     pub status: Status,
     /// The client addresses of the members, as far as this node knows.
@@ -113,8 +120,12 @@ pub struct Report {
     pub host: Host,
 }
 
+tagged!(Report {
+    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host,
+});
+
 /// The resource usage of a service.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// Bytes of the current state, and this member's quota.
     pub state: Utilization,
@@ -124,10 +135,11 @@ pub struct Usage {
     pub leases: u64,
     /// The alarms that operators have raised.
     pub alarms: Vec<Alarm>,
-    /// The latest backup. Only [`extended_report`] encodes this field.
-    #[serde(skip)]
+    /// The latest backup.
     pub backup: Option<LastBackup>,
 }
+
+tagged!(Usage { 1 state, 2 history, 3 keys, 4 leases, 5 alarms, 6 backup });
 
 /// The latest backup, as reported to the cluster by the program that took it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -136,47 +148,6 @@ pub struct LastBackup {
     pub time: UnixTime,
     /// When the next backup counts as overdue; `None` if no warning is wanted.
     pub overdue_at: Option<UnixTime>,
-}
-
-/// Encodes a report as the last field of a message. If the report has a [`LastBackup`] or a [`Host::future_time`], an
-/// *extension* with both values follows. Neither value exists while a cluster has members of an older version. So
-/// during an upgrade no report has an extension, and old and new programs can read each other's reports.
-pub mod extended_report {
-    use super::{Deserialize, Report, Serialize};
-    use core::borrow::Borrow;
-    use serde::{Deserializer, Serializer};
-
-    /// A client asks for the extension by using this tag in its request. Older members accept such a request too. A
-    /// request with any other tag gets no extension, because old clients may still run after an upgrade, and they
-    /// reject a report with an extension.
-    pub const TAG: u64 = 1;
-
-    pub fn serialize<S: Serializer>(report: &impl Borrow<Report>, serializer: S) -> Result<S::Ok, S::Error> {
-        let report: &Report = report.borrow();
-        match (report.usage.backup, report.host.future_time) {
-            (None, None) => report.serialize(serializer),
-            extension => (report, 1_u8, extension).serialize(serializer),
-        }
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>, R: From<Report>>(deserializer: D) -> Result<R, D::Error> {
-        let (mut report, Tail(marker), Tail(extension)): (Report, _, _) = Deserialize::deserialize(deserializer)?;
-        match (marker, extension) {
-            (None, _) => {}
-            (Some(1_u8), Some(extension)) => (report.usage.backup, report.host.future_time) = extension,
-            _ => return Err(serde::de::Error::custom("invalid extension of a report")),
-        }
-        Ok(report.into())
-    }
-
-    /// A field that is `None` if it cannot be read, for example because the message has ended.
-    struct Tail<T>(Option<T>);
-
-    impl<'de, T: Deserialize<'de>> Deserialize<'de> for Tail<T> {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            Ok(Self(T::deserialize(deserializer).ok()))
-        }
-    }
 }
 
 /// An alarm of etcd's API. An alarm that an operator raises is replicated, and stays until an operator clears it.
@@ -206,7 +177,7 @@ impl fmt::Display for AlarmKind {
 
 /// How a member was started. The other members keep this, to show operators how to restart the member when it is down.
 /// The driver provides the strings, and the protocol ignores them.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Launch {
     /// The host name of the member's machine.
     pub machine: String,
@@ -221,6 +192,8 @@ pub struct Launch {
     /// The member's client address according to its own configuration, as `host:port`.
     pub client: String,
 }
+
+tagged!(Launch { 1 machine, 2 start, 3 stop, 4 config, 5 data, 6 client });
 
 impl Launch {
     /// Maximum bytes of all texts together.
@@ -252,7 +225,7 @@ impl Utilization {
 
 /// The state of a node's process, disk and machine. The node leaves this empty, and its driver fills it in before
 /// sending the response.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Host {
     /// The version of Ios.
     pub version: String,
@@ -288,14 +261,18 @@ pub struct Host {
     pub refusals: Refusals,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
-    /// The time of day in the replicated state, if that time is far ahead of this machine's clock. Only
-    /// [`extended_report`] encodes this field.
-    #[serde(skip)]
+    /// The time of day in the replicated state, if that time is far ahead of this machine's clock.
     pub future_time: Option<UnixTime>,
 }
 
+tagged!(Host {
+    1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
+    10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
+    18 future_time,
+});
+
 /// How many times a member has refused clients because it had reached one of its limits.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Refusals {
     /// Requests refused as overloaded.
     pub requests: u64,
@@ -305,8 +282,10 @@ pub struct Refusals {
     pub out_of_memory: u64,
 }
 
+tagged!(Refusals { 1 requests, 2 connections, 3 out_of_memory });
+
 /// The TLS certificate that a member presents.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Certificate {
     /// The start of its validity, in seconds since 1970.
     pub not_before: u64,
@@ -320,6 +299,8 @@ pub struct Certificate {
     /// usage are reported in the other fields instead.
     pub defect: Option<String>,
 }
+
+tagged!(Certificate { 1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect });
 
 /// Whether a data directory accepts writes, and if not, why. The member recovers automatically from every problem
 /// except [`Storage::Gone`].

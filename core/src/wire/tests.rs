@@ -155,13 +155,7 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
         }
         let longer = [header, &[0]].concat();
         let error = decode_frame::<M>(&forge::<M>(&longer, payload)).unwrap_err();
-        // Optional fields may follow a report (see `extended_report`), so the decoder takes the extra byte for an
-        // invalid encoding of those fields.
-        let is_report = alloc::format!("{message:?}").starts_with("Report {");
-        assert_eq!(
-            error,
-            if is_report { FrameError::Header(M::KIND) } else { FrameError::HeaderTrailing { bytes: 1 } }
-        );
+        assert_eq!(error, FrameError::HeaderTrailing { bytes: 1 });
         let error = decode_frame::<M>(&forge::<M>(header, &[payload, &[0]].concat())).unwrap_err();
         assert_eq!(error, FrameError::PayloadTrailing { bytes: 1 });
         if let Some(end) = payload.len().checked_sub(1) {

@@ -10,7 +10,7 @@ use crate::{
 use iosdb_core::{
     Caller, ClusterId, Span, Time,
     client::ClusterChoice,
-    message::{Admin, Body, ClientRequest, ClientResponse, Report, Status, extended_report},
+    message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     rights::Need,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -50,7 +50,7 @@ pub fn ask_status(target: impl Into<Target>, timeout: Span) -> Result<Status, Me
 
 /// Asks a node for its status and for information about its machine.
 pub fn ask_report(target: impl Into<Target>, timeout: Span) -> Result<Report, MemberError> {
-    match ask(target, &ClientRequest::new(extended_report::TAG, Admin::Report), timeout)? {
+    match ask(target, &ClientRequest::new(1, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         other => Err(MemberError::from_response(other)),
     }
