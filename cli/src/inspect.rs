@@ -84,7 +84,7 @@ impl DataDirectory {
         let mut unsealed = UnsealedDisk::new(&mut directory);
         let listed = unsealed.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
-        let (mut identity_damage, mut identity) = (Vec::new(), None);
+        let (mut identity_damage, mut identity) = (Vec::new(), Err(JournalError::IdentityMissing));
         for (id, bytes) in listed {
             let image = match id {
                 // Snapshots are not read here, because `Journal::open` checks them.
@@ -97,7 +97,7 @@ impl DataDirectory {
             }
             files.push(FileSummary::of(id, bytes, image.into()));
         }
-        let identity = identity.ok_or_else(|| disk_error(JournalError::IdentityMissing))?;
+        let identity = identity.map_err(disk_error)?;
         let options = JournalOptions::default();
         let (_, recovered) =
             Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;

@@ -91,7 +91,7 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
     let length = files.iter().find(|(file, _)| *file == FileId::Identity).map(|(_, length)| *length as usize);
     let image = UnsealedDisk::new(disk).read(FileId::Identity, 0, length.ok_or(JournalError::IdentityMissing)?);
     let image = image.map_err(|error: DiskError| JournalError::IdentityReadFailed(error))?;
-    identity_of(&image).ok_or(JournalError::IdentityUnreadable { readable: 0 })
+    identity_of(&image)
 }
 
 /// The reason why no state can be recovered from a set of disks.

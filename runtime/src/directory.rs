@@ -470,9 +470,9 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
         // If the identity cannot be read, the directory counts as used, so that it is not formatted.
         let Ok(content) = retry_on_shortage(|| fs::read(path.join(IDENTITY))) else { return Ok(Contents::Used) };
         return Ok(match identity_of(&content) {
-            Some(identity) => Contents::Unused(identity),
-            None if is_unfinished(&content) => Contents::Blank,
-            None => Contents::Used,
+            Ok(identity) => Contents::Unused(identity),
+            Err(_) if is_unfinished(&content) => Contents::Blank,
+            Err(_) => Contents::Used,
         });
     }
     // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.

@@ -6,7 +6,11 @@ use super::{
     location::Location,
     target::{Target, Writer},
 };
-use crate::{durable::directory_of, exit::CommandError, output::notice};
+use crate::{
+    durable::directory_of,
+    exit::{CommandError, Exit},
+    output::notice,
+};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
     service::{Machine, Restorer, Service, Snapshotter},
@@ -15,7 +19,7 @@ use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Store,
     files::{
-        backup::{Checksum, Encoder, HEAD_MAX, Head},
+        backup::{Checksum, Encoder, FORMAT, HEAD_MAX, Head, other_format},
         export,
     },
 };
@@ -135,6 +139,16 @@ impl Contents {
     }
 }
 
+/// Whether the last bytes are the checksum of all others, as they are in a backup of any format.
+fn ends_with_checksum(mut input: impl Read) -> io::Result<bool> {
+    const SHA256_BYTES: usize = 32;
+    let (mut checksum, mut tail) = (Checksum::default(), Vec::new());
+    while input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut tail)? > 0 {
+        checksum.add(tail.drain(..tail.len().saturating_sub(SHA256_BYTES)).as_slice());
+    }
+    Ok(checksum.end() == tail)
+}
+
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
 pub fn read(
     file: &Location,
@@ -146,6 +160,15 @@ pub fn read(
     let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, identities)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
+    if let Some(format) = other_format(&line) {
+        // One flipped bit can name another format too.
+        if !ends_with_checksum(line.as_slice().chain(input)).map_err(unreadable)? {
+            return Err(damaged());
+        }
+        let why =
+            format!("has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it");
+        return Err(CommandError { exit: Exit::Usage, ..invalid(&why) });
+    }
     let Some(head) = Head::parse(&line) else {
         let is_export = String::from_utf8_lossy(&line).contains(export::FORMAT);
         return Err(invalid(match is_export {

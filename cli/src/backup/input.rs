@@ -5,7 +5,7 @@ use super::{keys::Identities, location::Location};
 use crate::exit::{CommandError, Exit};
 use age::{DecryptError, Decryptor};
 use flate2::read::MultiGzDecoder;
-use iosdb_store::files::backup::{HEAD_MAX, Head};
+use iosdb_store::files::backup::{HEAD_MAX, Head, other_format};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
@@ -50,7 +50,7 @@ pub fn is_backup(input: impl Read) -> bool {
     let mut line = Vec::new();
     let read = decompress(Box::new(input))
         .and_then(|input| BufReader::new(input.take(HEAD_MAX as u64)).read_until(b'\n', &mut line));
-    read.is_ok() && Head::parse(&line).is_some()
+    read.is_ok() && (Head::parse(&line).is_some() || other_format(&line).is_some())
 }
 
 pub fn invalid(file: &Location, why: &str) -> CommandError {

@@ -4,10 +4,11 @@
 //! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
 //! `docs/reference/compatibility.md`.
 
-use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text};
+use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text, http::exchange_bytes};
 use iosdb_core::{
     Caller, FIRST_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
     service::{Access, ApplyContext, Service},
+    wire,
 };
 use iosdb_store::Store;
 use serde_json::Value;
@@ -134,6 +135,40 @@ fn backups_and_archives_are_restored() {
             assert_has_the_keys(&cluster, &folder);
             assert_has_the_users(&cluster);
         }
+    }
+}
+
+/// The files in `unreleased/` have the formats that preceded the first release.
+#[test]
+fn files_of_another_format_are_refused_and_not_taken_for_damage() {
+    let (cluster, folder) = (blank(1), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased"));
+    let refuses = |line: &str, path: &Path, why: &str| {
+        let words: Vec<_> = line.split(' ').chain(path.to_str()).collect();
+        let (code, text) = code_and_text(cluster.command(&words).current_dir(&cluster.root));
+        assert!(code != 0 && text.contains(why) && !text.contains("damaged"), "ios {line}: {text}");
+    };
+    for line in ["restore --data restored", "backup inspect"] {
+        for source in ["backup", "archive"] {
+            refuses(line, &folder.join(source), "has format ios-backup-2");
+        }
+    }
+    let data = cluster.data(0);
+    unpack(&folder.join("data"), &data);
+    let identity = fs::read(data.join("identity")).unwrap();
+    for line in ["serve --data", "serve --init --data", "fsck", "recover seal"] {
+        refuses(line, &data, "has format 8");
+    }
+    assert!(fs::read(data.join("identity")).unwrap() == identity);
+}
+
+#[test]
+fn a_client_or_peer_with_other_frames_learns_the_version_of_the_member() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let mut head = [0; wire::HEAD_LEN];
+    head[..2].copy_from_slice(&[wire::MAGIC, wire::VERSION - 1]);
+    for address in [cluster.client_address(0), cluster.peer_address(0)] {
+        assert!(exchange_bytes(address, &head).starts_with(&[wire::MAGIC, wire::VERSION]));
     }
 }
 

@@ -134,8 +134,8 @@ pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
 }
 
 /// The identity that a node would open with, given the content of the file.
-pub fn identity_of(image: &[u8]) -> Option<Identity> {
-    choose(image).ok().map(|file| file.stored.identity)
+pub fn identity_of(image: &[u8]) -> Result<Identity, JournalError> {
+    choose(image).map(|file| file.stored.identity)
 }
 
 /// Whether an identity file was left by an interrupted attempt to format the directory. Such a file is empty, or all

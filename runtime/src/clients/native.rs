@@ -153,6 +153,12 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
+/// Answers a client of another version with an arbitrary frame, whose head tells the client this member's version.
+pub(super) fn announce_version(pipe: &mut Pipe) {
+    let response: ClientResponse = ClientResponse::Done { tag: ANNOUNCEMENT };
+    pipe.push_chunks(Encoder::default().encode(&response).expect("the frame is small"));
+}
+
 /// The refusal to send instead of a read response that exceeds the frame limit. A write cannot be refused at this
 /// point, because it was already executed. Its client gets no response and reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {

@@ -4,11 +4,11 @@ use super::{
     Clients,
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
-    native::Admission,
+    native::{Admission, announce_version},
     table::tenant_of,
 };
 use crate::source::Source;
-use iosdb_core::{Caller, ConnectionId, Input, Time};
+use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
 use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;
@@ -147,6 +147,10 @@ impl Clients {
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
                 self.close_gracefully(now, id, &why.to_string(), inputs);
+            }
+            Err(StreamError::Frame(error @ FrameError::Version(_))) => {
+                announce_version(&mut self.table.get_mut(id).expect("reading closes no connection").pipe);
+                self.close_gracefully(now, id, &error.to_string(), inputs);
             }
             Err(error) => return Err(error.to_string()),
         }

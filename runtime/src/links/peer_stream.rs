@@ -46,7 +46,8 @@ impl PeerStream {
     /// Answers a client that has connected to the peer port by mistake, before the connection is closed. The answer is
     /// an arbitrary peer message: from the kind of the frame, the client can tell that it used the wrong port. If the
     /// connection were closed silently, the port would look to the client like a proxy whose member is down.
-    pub(super) fn reject_client(&mut self) {
+    /// In the same way, a member with another version of the frames learns this version.
+    pub(super) fn reject(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
             self.pipe.push_chunks(chunks);

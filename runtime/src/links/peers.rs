@@ -568,8 +568,11 @@ impl Peers {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
         let read = socket.stream.read(now, matches!(socket.state, LinkState::Up { .. }), read_buffer, &mut received);
-        if matches!(read, Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
-            socket.stream.reject_client();
+        if matches!(
+            read,
+            Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. } | FrameError::Version(_)))
+        ) {
+            socket.stream.reject();
         }
         if socket.stream.pipe.is_readable() {
             enqueue_once(&mut self.ready, &mut socket.is_ready, number);

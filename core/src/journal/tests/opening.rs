@@ -185,7 +185,7 @@ fn bootstrap_survives_restart() {
     let ticket = harness.journal.ticket();
     harness.settle();
     assert!(harness.journal.covers(ticket));
-    assert_eq!(identity_of(&harness.disk.files[&FileId::Identity]).as_ref(), Some(harness.journal.identity()));
+    assert_eq!(identity_of(&harness.disk.files[&FileId::Identity]).as_ref(), Ok(harness.journal.identity()));
     assert_eq!(harness.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), nonces)));
 }
 
@@ -212,7 +212,7 @@ fn identity_with_impossible_values_is_unreadable() {
         change(&mut harness.journal.identity.stored);
         harness.journal.identity.record_change();
         harness.settle();
-        identity_of(&harness.disk.files[&FileId::Identity]).is_some()
+        identity_of(&harness.disk.files[&FileId::Identity]).is_ok()
     };
     assert!(is_readable(|stored| (stored.newest_segment, stored.snapshot) = (HUGE - 1, Some(SEAL))));
     assert!(!is_readable(|stored| stored.newest_segment = HUGE));

@@ -80,6 +80,13 @@ impl Head {
     }
 }
 
+/// The format that a first line names, if it is that of a backup from another version of Ios.
+pub fn other_format(line: &[u8]) -> Option<String> {
+    let head: Value = serde_json::from_slice(line).ok()?;
+    let format = head.get("format")?.as_str()?;
+    (format != FORMAT && format.strip_prefix("ios-backup-")?.parse::<u32>().is_ok()).then(|| format.to_owned())
+}
+
 /// Turns the blocks of a snapshot into the bytes of a backup.
 pub struct Encoder {
     filter: BackupFilter,
