@@ -15,28 +15,40 @@ use iosdb_store::{ExecutionError, ReplyError, auth::AuthError};
 use std::borrow::Cow;
 
 /// The reason why a call has failed.
-#[derive(Clone, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Error {
+    pub kind: Kind,
     pub code: Code,
     pub text: Cow<'static, str>,
     /// The limit that caused the error, if any.
     pub limit: Option<Limit>,
 }
 
-/// Ignores `limit`, which clients cannot see: etcd uses the same error for several limits.
-impl PartialEq for Error {
-    fn eq(&self, other: &Self) -> bool {
-        self.code == other.code && self.text == other.text
-    }
+/// The errors that the gateway itself reacts to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    RequestTooLarge,
+    LeaseNotFound,
+    Learner,
+    Denied,
+    TooManyRequests,
+    /// The call has ended before the cluster answered its request.
+    Unanswered,
+    Other,
 }
 
 impl Error {
     const fn new(code: Code, text: &'static str) -> Self {
-        Self { code, text: Cow::Borrowed(text), limit: None }
+        Self { kind: Kind::Other, code, text: Cow::Borrowed(text), limit: None }
     }
 
     pub fn with_text(code: Code, text: impl Into<String>) -> Self {
-        Self { code, text: Cow::Owned(text.into()), limit: None }
+        Self { kind: Kind::Other, code, text: Cow::Owned(text.into()), limit: None }
+    }
+
+    const fn of_kind(mut self, kind: Kind) -> Self {
+        self.kind = kind;
+        self
     }
 
     /// Tags the error with the limit that caused it. The text is unchanged, because clients match on it.
@@ -65,7 +77,7 @@ impl Error {
 
     /// Whether this is an authentication or authorization error.
     pub fn is_denial(&self) -> bool {
-        [NO_USER, INVALID_TOKEN, PERMISSION_DENIED].contains(self)
+        self.kind == Kind::Denied
     }
 
     /// The error for a message with more than `limit` bytes.
@@ -85,29 +97,34 @@ pub(crate) const TOO_MANY_OPERATIONS: Error =
     Error::new(InvalidArgument, "etcdserver: too many operations in txn request").at(Limit::MaxTxnOps);
 pub(crate) const DUPLICATE_KEY: Error = Error::new(InvalidArgument, "etcdserver: duplicate key given in txn request");
 pub(crate) const BAD_SORT: Error = Error::new(InvalidArgument, "etcdserver: invalid sort option");
-pub(crate) const REQUEST_TOO_LARGE: Error = Error::new(InvalidArgument, "etcdserver: request is too large");
+pub(crate) const REQUEST_TOO_LARGE: Error =
+    Error::new(InvalidArgument, "etcdserver: request is too large").of_kind(Kind::RequestTooLarge);
 pub(crate) const COMPACTED: Error = Error::new(OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 pub(crate) const FUTURE_REVISION: Error =
     Error::new(OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(crate) const NO_SPACE: Error = Error::new(ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 pub(crate) const CORRUPT: Error = Error::new(Code::DataLoss, "etcdserver: corrupt cluster");
-pub(crate) const LEASE_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: requested lease not found");
+pub(crate) const LEASE_NOT_FOUND: Error =
+    Error::new(NotFound, "etcdserver: requested lease not found").of_kind(Kind::LeaseNotFound);
 pub(crate) const LEASE_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: lease already exists");
 pub(crate) const TTL_TOO_LARGE: Error = Error::new(OutOfRange, "etcdserver: too large lease TTL");
-pub(crate) const TOO_MANY_REQUESTS: Error = Error::new(ResourceExhausted, "etcdserver: too many requests");
+pub(crate) const TOO_MANY_REQUESTS: Error =
+    Error::new(ResourceExhausted, "etcdserver: too many requests").of_kind(Kind::TooManyRequests);
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
-pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader");
+pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::Unanswered);
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");
-pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out");
+pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out").of_kind(Kind::Unanswered);
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
 // After either of the next two errors, etcd's Go client logs in again and repeats the request, even if it is a write.
 // So return these errors only for requests that were not executed.
-pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty");
-pub(crate) const INVALID_TOKEN: Error = Error::new(Code::Unauthenticated, "etcdserver: invalid auth token");
-pub(crate) const PERMISSION_DENIED: Error = Error::new(Code::PermissionDenied, "etcdserver: permission denied");
+pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty").of_kind(Kind::Denied);
+pub(crate) const INVALID_TOKEN: Error =
+    Error::new(Code::Unauthenticated, "etcdserver: invalid auth token").of_kind(Kind::Denied);
+pub(crate) const PERMISSION_DENIED: Error =
+    Error::new(Code::PermissionDenied, "etcdserver: permission denied").of_kind(Kind::Denied);
 pub(crate) const AUTH_FAILED: Error =
     Error::new(InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
 pub(crate) const INVALID_AUTH_MANAGEMENT: Error = Error::new(InvalidArgument, "etcdserver: invalid auth management");
@@ -121,7 +138,7 @@ pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election:
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
-pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client");
+pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").of_kind(Kind::Unanswered);
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
 pub(crate) const UNSUPPORTED_IN_RANGE_STREAM: Error =
     Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
@@ -135,7 +152,7 @@ pub(crate) const PEER_URL_EXISTS: Error = Error::new(FailedPrecondition, "etcdse
 pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserver: given member URLs are invalid");
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(crate) const NOT_SUPPORTED_FOR_LEARNER: Error =
-    Error::new(Unavailable, "etcdserver: rpc not supported for learner");
+    Error::new(Unavailable, "etcdserver: rpc not supported for learner").of_kind(Kind::Learner);
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
 pub(crate) const MISSING_REQUEST: Error = Error::new(Code::Internal, "the call has no request");
 pub(crate) const UNEXPECTED_COMPRESSION: Error =

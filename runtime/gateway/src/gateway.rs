@@ -742,7 +742,7 @@ impl Gateway {
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
-        self.refused_calls += u64::from(result == Err(error::TOO_MANY_REQUESTS));
+        self.refused_calls += u64::from(result.as_ref().is_err_and(|error| error.kind == error::Kind::TooManyRequests));
         if let Err(error::Error { limit: Some(limit), .. }) = result {
             self.reached_limits.count_refusal(limit);
         }

@@ -121,7 +121,7 @@ impl Call {
     /// Reads linearizably, and falls back to a local read if no leader is reachable.
     async fn read_recent(&self, read: Bytes) -> Result<Bytes, Error> {
         match self.execute_or_read_locally(LINEARIZABLE, read.clone()).await {
-            Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER => self.execute(STALE, read).await,
+            Err(error) if error.kind == error::Kind::Learner => self.execute(STALE, read).await,
             result => result,
         }
         .map(|(_, reply)| reply)

@@ -170,7 +170,9 @@ async fn write<R: Message>(
 ) -> Result<(), Error> {
     let (revision, reply) = call.execute(ExecutionMode::Write, payload).await?;
     match only_result(&reply) {
-        Err(error) if error == error::REQUEST_TOO_LARGE => return Box::pin(large_writes::single(call, request)).await,
+        Err(error) if error.kind == error::Kind::RequestTooLarge => {
+            return Box::pin(large_writes::single(call, request)).await;
+        }
         result => call.reply(&response(call.header(revision), &reply, &result?)?),
     }
     Ok(())
@@ -187,7 +189,7 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     match result {
         Ok((revision, partial, _permit)) => partial.reply(call, revision).await,
         // The refused transaction has changed nothing, so it is safe to retry as a large write.
-        Err(error) if error == error::REQUEST_TOO_LARGE => {
+        Err(error) if error.kind == error::Kind::RequestTooLarge => {
             Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await
         }
         Err(error) => Err(error),

@@ -79,7 +79,9 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
 /// this request goes through the log, like a write, to bring log time up to date.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<(), Error> {
     match show(call, query.id, query.keys).await {
-        Err(error) if error == error::REQUEST_TOO_LARGE => return Box::pin(reply_with_many_keys(call, query.id)).await,
+        Err(error) if error.kind == error::Kind::RequestTooLarge => {
+            return Box::pin(reply_with_many_keys(call, query.id)).await;
+        }
         result => call.reply(&result?.1),
     }
     Ok(())
@@ -96,7 +98,7 @@ async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeTo
             Ok((revision, LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found }))
         }
         Ok(_) => Err(error::UNEXPECTED_REPLY),
-        Err(error) if error == error::LEASE_NOT_FOUND => Ok((revision, not_found)),
+        Err(error) if error.kind == error::Kind::LeaseNotFound => Ok((revision, not_found)),
         Err(error) => Err(error),
     }
 }

@@ -44,7 +44,7 @@ impl ReadStrategy {
     /// the first attempt as too large.
     pub async fn with_fallback<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::Paged).await {
-            Err(error) if error == error::REQUEST_TOO_LARGE => read(Self::SortInGateway).await,
+            Err(error) if error.kind == error::Kind::RequestTooLarge => read(Self::SortInGateway).await,
             result => result,
         }
     }

@@ -64,7 +64,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         while !is_dry_run && let Some((access, request)) = applier.request() {
             match call.execute(access.into(), request).await {
                 Ok((revision, reply)) => applier.on_reply(revision, &reply)?,
-                Err(error) if error == error::REQUEST_TOO_LARGE => applier.on_too_large(),
+                Err(error) if error.kind == error::Kind::RequestTooLarge => applier.on_too_large(),
                 Err(error) => return Err(error),
             }
         }

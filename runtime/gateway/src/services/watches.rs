@@ -235,7 +235,7 @@ impl WatchStream<'_> {
             let revision = loop {
                 match self.call.current_or_local_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
-                    Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER || error.is_denial() => return Err(error),
+                    Err(error) if error.kind == error::Kind::Learner || error.is_denial() => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };
