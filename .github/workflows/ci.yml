@@ -7,13 +7,13 @@ on:
     branches: [main]
     tags: ["v*"]
   schedule:
-    - cron: "17 2 * * 0"
+    - cron: "17 2 * * *"
   workflow_dispatch:
     inputs:
       tier:
         description: The tier of .ci/run
         type: choice
-        options: [quick, compat, gate, release, full]
+        options: [quick, compat, gate, nightly, release, full]
         default: gate
 
 permissions:
@@ -38,7 +38,7 @@ jobs:
       image: rust:1-bookworm
       options: --privileged --init
     env:
-      TIER: ${{ inputs.tier || github.ref_type == 'tag' && 'release' || 'gate' }}
+      TIER: ${{ inputs.tier || github.ref_type == 'tag' && 'release' || github.event.schedule && 'nightly' || 'gate' }}
     steps:
       - uses: actions/checkout@v4
         with:

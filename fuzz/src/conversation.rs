@@ -279,6 +279,7 @@ mod tests {
 
     /// Replaces each number in the sample messages with boundary values, such as 0, 1 and `u64::MAX`.
     #[test]
+    #[ignore = "nightly"]
     fn boundary_values_in_messages_never_panic() {
         let boundary_values = [0, 1, 63, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX - 1, u64::MAX];
         let mut decoded = 0;

@@ -27,13 +27,23 @@ fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
 
 fn replay(name: &str) {
     let target = target(name);
+    replay_with_mutations(target, target.mutation_count / 20);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn every_target_survives_all_its_mutations() {
+    TARGETS.into_iter().for_each(|target| replay_with_mutations(target, target.mutation_count));
+}
+
+fn replay_with_mutations(target: Target, mutation_count: u32) {
     let mut corpus = committed_inputs(target);
     corpus.extend((target.samples)().into_iter().map(|(name, bytes)| (format!("current sample {name}"), bytes)));
     for (name, bytes) in &corpus {
         run(target, name, bytes);
     }
     let mut mutator = Mutator::new(SEED, corpus.into_iter().map(|(_, bytes)| bytes).collect());
-    for number in 0..target.mutation_count {
+    for number in 0..mutation_count {
         run(target, &format!("generated input {number}"), &mutator.input());
     }
 }

@@ -79,6 +79,7 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_study_prints_and_writes_its_figures() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
@@ -109,6 +110,7 @@ fn a_study_prints_and_writes_its_figures() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
     // The command fails if the 99th percentile of the latency grows too much between the first and the last interval
@@ -124,6 +126,7 @@ fn endurance_compares_first_and_last_interval() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn situations_that_no_report_has_reached_are_listed() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
@@ -261,6 +264,7 @@ fn digest_is_independent_of_shards_and_threads() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn sweep_resumes_from_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
@@ -312,6 +316,7 @@ fn a_replay_checks_the_expectation_and_that_every_line_had_an_effect() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_failing_scenario_is_shrunk() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -7,6 +7,7 @@ use std::fs;
 mod counter;
 
 #[test]
+#[ignore = "nightly"]
 fn the_example_finds_its_bug_and_draws_it() {
     let folder = tempfile::tempdir().unwrap();
     std::env::set_current_dir(&folder).unwrap();

@@ -153,6 +153,7 @@ fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
 
 /// The values exceed the 128 MiB of history that one replay of the archive keeps in memory.
 #[test]
+#[ignore = "nightly"]
 fn a_history_that_needs_several_replays_has_each_change_once() {
     let (cluster, archive) = start("");
     let follower = archive.follow(&cluster, FLUSH_OFTEN);

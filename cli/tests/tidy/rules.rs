@@ -87,6 +87,8 @@ pub fn leftovers(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in &tree.files {
         for (line, number) in text.lines().zip(1..) {
+            // `.ci/run nightly` runs the tests with this attribute.
+            let line = line.replace(concat!("#[ign", "ore = \"nightly\"]"), "");
             let found = MARKERS.iter().filter(|marker| line.contains(**marker));
             problems.extend(found.map(|marker| format!("{path}:{number}: `{marker}` is a leftover")));
         }

@@ -334,6 +334,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn result_is_independent_of_threads_and_shards() {
         let whole = sweep(3..40, Shard::WHOLE, 1);
         assert_eq!(whole.runs, 37);

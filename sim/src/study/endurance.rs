@@ -169,6 +169,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn cost_per_commit_does_not_grow_when_snapshots_are_taken() {
         let intervals = short_run(100);
         let findings = findings(&intervals);
@@ -178,6 +179,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn the_99th_percentile_of_latency_does_not_grow() {
         let intervals = run(&setup(10_000, 1), 100_000, &Usage::default);
         let findings = findings(&intervals);
@@ -185,6 +187,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn growth_without_snapshots_is_reported() {
         let intervals = short_run(0);
         let findings = findings(&intervals);
@@ -194,6 +197,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn growing_memory_is_reported() {
         let mut intervals = short_run(100);
         for (nth, interval) in (0..).zip(&mut intervals) {

@@ -19,6 +19,7 @@ fn small_plan(parts: &[Part], nodes: &[u8]) -> Plan {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn study_depends_on_seed_but_not_on_thread_count() {
     let plan = small_plan(&[Part::Grid], &[3]);
     let one_thread = plan.clone().run(1, &|| {});
@@ -27,6 +28,7 @@ fn study_depends_on_seed_but_not_on_thread_count() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let study = small_plan(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
     let majority = |nodes, mode| study.cell(nodes, Setup::majority(nodes), mode).unwrap();
@@ -67,6 +69,7 @@ fn failed_claim_is_reported() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn clients_are_answered_again_after_the_leader_is_lost() {
     let plan = Plan {
         modes: vec![MODES[0]],
@@ -80,6 +83,7 @@ fn clients_are_answered_again_after_the_leader_is_lost() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn text_csv_and_html_contain_every_run() {
     let study = small_plan(&[Part::Grid, Part::Followers], &[3, 4]).run(2, &|| {});
     let findings = findings(&study);

@@ -4,6 +4,7 @@ use crate::{assert_success, ios_chaos};
 use serde_json::Value;
 
 #[test]
+#[ignore = "nightly"]
 fn report_measures_the_slowdown_caused_by_abusive_clients() {
     let root = tempfile::tempdir().unwrap();
     let abuse = |options: &[&str]| {

@@ -66,6 +66,7 @@ fn a_non_empty_directory_and_a_misspelt_fault_are_refused() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn bursts_are_answered_over_narrow_links_and_slow_disks() {
     let root = tempfile::tempdir().unwrap();
     let arguments = "--cycles 2 --seed 2 --faults burst,narrow-link,slow-disk --require-all --json --dir .";

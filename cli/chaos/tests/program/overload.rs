@@ -29,6 +29,7 @@ fn measure(bottleneck: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn writes_succeed_at_ten_times_link_capacity() {
     measure("link");
 }

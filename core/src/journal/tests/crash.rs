@@ -440,6 +440,7 @@ fn recovery_survives_a_second_crash() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn recovery_survives_repeated_crashes() {
     let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
     let first = (basic_workload(1)[..2].to_vec(), Granularity { atoms_per_record: 1, independent_atoms: 1 });
@@ -472,6 +473,7 @@ fn segment_rollover_survives_a_crash_at_every_operation() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn sealing_eagerly_survives_the_same_crashes() {
     let fine = Granularity { atoms_per_record: 1, independent_atoms: 6 };
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4 << 10) };
@@ -527,6 +529,7 @@ pub(super) fn segment_reuse_workload() -> Vec<Action> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_reused_segment_yields_no_old_records() {
     let workload = segment_reuse_workload();
     let fine = Granularity { atoms_per_record: 2, independent_atoms: 5 };

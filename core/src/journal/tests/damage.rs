@@ -166,6 +166,7 @@ fn two_flipped_bits_are_noticed_too() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn damaged_ranges_of_any_size_are_detected() {
     let fixture = Fixture::new();
     let mut noticed = 0;

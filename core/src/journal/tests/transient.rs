@@ -178,6 +178,16 @@ impl History {
 
 #[test]
 fn only_chosen_batches_are_committed_when_damage_comes_and_goes() {
+    check_histories(300);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn only_chosen_batches_are_committed_when_damage_comes_and_goes_in_many_seeds() {
+    check_histories(10_000);
+}
+
+fn check_histories(seeds: u64) {
     let fails = |seed: &u64| {
         let (random, disk) = (ChaCha8Rng::seed_from_u64(*seed), Disk::formatted());
         let mut history = History { random, disk, damage: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
@@ -191,5 +201,5 @@ fn only_chosen_batches_are_committed_when_damage_comes_and_goes() {
             !is_correct
         })
     };
-    assert_eq!((0..10_000).filter(fails).collect::<Vec<_>>(), []);
+    assert_eq!((0..seeds).filter(fails).collect::<Vec<_>>(), []);
 }

@@ -232,6 +232,7 @@ fn world_with_memory_for_one_sorted_range() -> World {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn sorted_ranges_of_different_users_do_not_wait_for_each_other() {
     let mut world = world_with_memory_for_one_sorted_range();
     let sorted = RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() };
@@ -271,6 +272,7 @@ struct Padded {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn sorted_ranges_wait_for_memory_for_their_keys() {
     let mut world = world_with_memory_for_one_sorted_range();
     let mut calls = [(); 2].map(|()| world.open("/etcdserverpb.KV/Range", &[]));

@@ -104,13 +104,18 @@ struct Tally {
 
 #[test]
 fn every_layer_agrees_with_the_naive_one() {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this environment variable only sets the size of the test; it does not configure the store"
-    )]
-    let count = std::env::var("IOS_HISTORIES").ok().and_then(|count| count.parse().ok()).unwrap_or(20_000);
+    compare_layers(3000);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn every_layer_agrees_with_the_naive_one_in_many_seeds() {
+    compare_layers(200_000);
+}
+
+fn compare_layers(seeds: u64) {
     let mut tallies: [Tally; 6] = Default::default();
-    for seed in 0..count {
+    for seed in 0..seeds {
         let model = seed as usize % MODELS.len();
         let mut sample = Sample::of(seed, 3 + (seed / 6) as usize % 9, MODELS[model].1);
         let mut random = Random::new(!seed);

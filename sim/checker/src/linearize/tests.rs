@@ -310,6 +310,7 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
     for mutation in MUTATIONS {
         let (mut caught, mut tried, mut caught_without_revisions) = (0, 0, 0);

@@ -46,6 +46,7 @@ fn membership_change_search_reaches_new_voters() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn search_with_a_read_reaches_a_pending_read_at_a_deposed_leader() {
     let views = Vec::from([View { round: 1, node: NodeId(0) }, View { round: 2, node: NodeId(1) }]);
     let mut search = Search::new(&Setup { views, reads: 1, ..setup(0, 0) }, 1).unwrap();

@@ -99,6 +99,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
+    #[ignore = "nightly"]
     fn procedures_overlap() {
         check_situations(combinations, &[(Mark::TransferDuringChange, 4), (Mark::ChangeDuringRepair, 2)]);
     }

@@ -88,6 +88,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
+    #[ignore = "nightly"]
     fn late_message_arrives_after_three_views() {
         check_situations(contested_index, &[(Mark::LateAfterThreeViews, 12)]);
     }

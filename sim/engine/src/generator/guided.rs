@@ -109,6 +109,7 @@ mod tests {
     use crate::generator::{draw::Substream, swarm_or_overload};
 
     #[test]
+    #[ignore = "nightly"]
     fn guided_runs_reach_more_states_than_random_runs() {
         let reached = |fresh_plan_percent: u64| -> usize {
             let campaign = |seed| {

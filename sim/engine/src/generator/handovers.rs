@@ -137,6 +137,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
+    #[ignore = "nightly"]
     fn each_transfer_situation_is_reached() {
         check_situations(damaged_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
         check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);

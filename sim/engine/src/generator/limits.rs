@@ -107,6 +107,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "nightly"]
     fn seeds_cover_limits_of_all_numeric_settings() {
         let is_number =
             |value: String| value.starts_with(|first: char| first.is_ascii_digit()) && !value.ends_with('%');

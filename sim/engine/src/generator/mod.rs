@@ -455,8 +455,18 @@ pub(super) mod tests {
 
     #[test]
     fn generated_scenarios_are_valid_and_round_trip() {
+        check_generated(5);
+    }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn generated_scenarios_are_valid_and_round_trip_in_many_seeds() {
+        check_generated(500);
+    }
+
+    fn check_generated(seeds: u64) {
         for (profile, _) in Profile::NAMES {
-            for seed in 0..500 {
+            for seed in 0..seeds {
                 let scenario = generate(profile, seed);
                 assert_eq!(check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
                 let disconnects =
@@ -471,6 +481,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn faults_at_dry_run_points_fire() {
         // A point is a protocol event that occurred in a dry run of the scenario without a fault plan.
         let has_few_points = |scenario: &Scenario| {
@@ -492,6 +503,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn a_third_of_all_seeds_commit_one_to_three_changes() {
         const SEEDS: u64 = 600;
         let mut world = crate::world::World::default();
@@ -501,6 +513,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn the_beyond_profile_wipes_disks_and_does_not_require_liveness() {
         let scenarios: Vec<Scenario> = (0..100).map(|seed| generate(Profile::Beyond, seed)).collect();
         let wipes = |scenario: &Scenario| scenario.plan.iter().any(|line| matches!(line.action, Action::WipeDisk(_)));
@@ -634,6 +647,7 @@ pub(super) mod tests {
     ];
 
     #[test]
+    #[ignore = "nightly"]
     fn seeds_cover_all_sizes_quorum_systems_and_actions() {
         let scenarios: Vec<Scenario> = (0..500).map(|seed| generate(Profile::Swarm, seed)).collect();
         for nodes in 1..=7 {

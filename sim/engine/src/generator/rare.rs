@@ -257,12 +257,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn unidentified_losses_are_detected() {
         let (_, sum) = run_seeds(unidentified_losses);
         assert!(sum.get(Counter::IncompleteLogsFound) >= 10, "{}", sum.get(Counter::IncompleteLogsFound));
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn stale_replies_reach_a_later_incarnation() {
         let (scenarios, sum) = run_seeds(stale_replies);
         assert!(scenarios.iter().all(|scenario| scenario.overrides.len() >= 2));
@@ -270,6 +272,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn member_with_late_leader_messages_serves_requests() {
         let (scenarios, sum) = run_seeds(late_leader_messages);
         assert!(scenarios.iter().all(|scenario| scenario.cluster.options.participant_read));
@@ -277,6 +280,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn non_stable_candidates_crash_permanently() {
         let (scenarios, _) = run_seeds(abandoned_candidacies);
         let crashes_permanently =
@@ -285,6 +289,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn returning_candidate_disrupts_leader_with_pending_reads() {
         let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
         for (counter, margin) in [(Counter::LeaderReads, 1000), (Counter::StepDowns, 10)] {
@@ -294,6 +299,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn clients_with_long_timeouts_are_answered_by_their_first_member() {
         let (scenarios, sum) = run_seeds(long_timeouts);
         assert!(scenarios.iter().filter(|scenario| has_long_timeouts(scenario)).count() > 10);

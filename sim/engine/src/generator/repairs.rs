@@ -82,11 +82,13 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
+    #[ignore = "nightly"]
     fn damage_moves_on_to_other_members() {
         check_situations(moving_damage, &[(Mark::ReliesOnRepairedCopy, 8)]);
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn records_rot_right_after_their_acknowledgement() {
         check_situations(damage_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
     }

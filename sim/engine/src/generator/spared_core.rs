@@ -89,6 +89,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
+    #[ignore = "nightly"]
     fn stable_members_serve_while_others_fail() {
         check_situations(spared_core, &[(Mark::ServedDuringFaults, 12)]);
     }

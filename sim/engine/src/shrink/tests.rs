@@ -43,6 +43,7 @@ fn text(scenario: &Scenario) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn irrelevant_lines_are_removed() {
     let mut world = FakeRunner(|scenario| {
         let cut = scenario.plan.iter().any(|line| matches!(line.action, Action::Cut(_)));
@@ -64,6 +65,7 @@ fn irrelevant_lines_are_removed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn irrelevant_links_are_removed() {
     let mut world = FakeRunner(|scenario| {
         let link = (Endpoint::Node(NodeId(2)), Endpoint::Node(NodeId(0)));
@@ -80,6 +82,7 @@ fn irrelevant_links_are_removed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_violation_of_another_property_is_reported_and_not_pursued() {
     let mut world = FakeRunner(|scenario| match scenario.plan.len() {
         2.. => violation(Oracle::Commit, "n1 commits 5, which nobody has accepted"),
@@ -103,6 +106,7 @@ fn exhausted_budget_stops_shrinking_and_is_reported() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn liveness_time_limit_is_not_shrunk() {
     // With too short a time limit any run fails, and such a failure says nothing about the original defect.
     let mut world = FakeRunner(|scenario| match scenario.liveness {
@@ -151,6 +155,7 @@ fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn tiny_drafts_are_tiny_and_valid() {
     let original = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
     let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny_draft(&original, number)).collect();

@@ -95,8 +95,18 @@ fn simulation(bug: Option<Bug>) -> Simulation {
 
 #[test]
 fn a_correct_service_passes_and_answers_its_clients() {
+    simulate_correct_service(5);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_correct_service_passes_and_answers_its_clients_in_many_seeds() {
+    simulate_correct_service(150);
+}
+
+fn simulate_correct_service(seeds: u64) {
     let simulation = simulation(None);
-    assert_eq!(simulation.find(0..150), None);
+    assert_eq!(simulation.find(0..seeds), None);
     let outcome = simulation.run(&"ios-scenario 1\nworkload ops=40\n".parse().unwrap());
     // The workload's operations, plus two final operations for each client.
     assert_eq!(outcome.counters.get(crate::outcome::Counter::Answered), 44);
@@ -104,6 +114,7 @@ fn a_correct_service_passes_and_answers_its_clients() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn each_bug_is_found_and_shrunk() {
     for (bug, oracle) in [
         (Bug::DropsWrites, Oracle::Linearizability),

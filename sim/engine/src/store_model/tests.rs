@@ -112,7 +112,17 @@ impl Comparison {
 
 #[test]
 fn store_agrees_with_the_model_across_snapshots() {
-    for seed in 0..30 {
+    compare_across_snapshots(3);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn store_agrees_with_the_model_across_snapshots_in_many_seeds() {
+    compare_across_snapshots(30);
+}
+
+fn compare_across_snapshots(seeds: u64) {
+    for seed in 0..seeds {
         let history_bytes = [1, 2000, 1 << 20][seed as usize % 3];
         let mut comparison = Comparison::new(seed, history_bytes, if seed % 5 == 0 { 900 } else { 1 << 30 });
         for _ in 0..10 {

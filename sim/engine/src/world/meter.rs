@@ -121,6 +121,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "nightly"]
     fn measuring_does_not_change_the_run() {
         let (mut plain, mut measured) = (World::default(), World::default());
         for seed in 0..20 {

@@ -60,6 +60,7 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
     for seed in 0..12 {
         let scenario = generate(Profile::Swarm, seed);
@@ -555,6 +556,7 @@ fn history_check_detects_unwritten_value() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn swarm_seeds_inject_every_kind_of_fault() {
     let mut counters = crate::outcome::Counters::default();
     let mut world = World::default();
@@ -575,6 +577,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 /// Covers clusters of one to seven members, and every pair of quorum sizes with Q1 + Q2 > n. For each pair, the
 /// test runs a scenario of the profile `Swarm` that was generated for the same cluster size.
 #[test]
+#[ignore = "nightly"]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
     let scenarios = (0..).map(|seed| generate(Profile::Swarm, seed));
@@ -601,6 +604,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
 /// a reading client, while another client writes through the next leader. If the clock errors are within the lease's
 /// bound, no read is stale. If the errors exceed the bound, some read is stale, and the checker finds it.
 #[test]
+#[ignore = "nightly"]
 fn lease_is_safe_only_within_its_clock_error_bound() {
     let mut first_leader_faults = String::new();
     for (node, others) in [("n0", "n1 n2"), ("n1", "n0 n2"), ("n2", "n0 n1")] {

@@ -109,6 +109,7 @@ fn signature(model: &Model, action: &Action) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn steps_agree_with_a_naive_evaluation() {
     let model = &parse(PROTOCOL).unwrap();
     let signatures: Vec<String> = model.actions.iter().map(|action| signature(model, action)).collect();

@@ -164,6 +164,7 @@ fn a_service_without_state_has_a_snapshot_too() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn corrupt_snapshot_stream_is_rejected() {
     let mut workload = Workload::new(Store::default(), 3);
     (0..60).for_each(|_| workload.apply_random_batch());
