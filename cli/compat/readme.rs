@@ -18,12 +18,11 @@ const DEFAULT_BASE_PORT: u16 = 8080;
 #[test]
 fn readme_transcript_matches() {
     tool("curl");
-    let dev_arguments =
-        lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
+    let dev_arguments = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run -- dev "));
     let dev = Dev::start(&dev_arguments.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
     let root = tempfile::tempdir().unwrap();
-    fs::create_dir_all(root.path().join("target/release")).unwrap();
-    symlink(IOS, root.path().join("target/release/ios")).unwrap();
+    fs::create_dir_all(root.path().join("target/debug")).unwrap();
+    symlink(IOS, root.path().join("target/debug/ios")).unwrap();
 
     let steps = transcript(README);
     assert!(steps.iter().any(|(command, _)| command.starts_with("kill -9 4711 ")), "a member is killed");

@@ -63,6 +63,9 @@ use exit::{CommandError, Exit};
 use options::{Format, Global};
 use std::process::ExitCode;
 
+/// What a debug build says where speed matters.
+pub const UNOPTIMISED: &str = "this build is not optimised; for real load or measurements, build with `--release`";
+
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     allocator::keep_free_memory();
@@ -84,6 +87,12 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
+    match command {
+        _ if !cfg!(debug_assertions) => {}
+        Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED}"),
+        Some(Command::Dev(_) | Command::Bench(_)) => output::notice(UNOPTIMISED),
+        _ => {}
+    }
     // `ios dev` and `ios bench` ignore the system's configuration file. They start their own clusters, and must never
     // put load on the cluster that this file describes, unless the user asks for that.
     if global.config.is_none() && !matches!(command, Some(Command::Dev(_) | Command::Bench(_))) {

@@ -144,6 +144,9 @@ const EXIT_INCOMPLETE: u8 = 3;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    if let Some(Command::Shrink(_) | Command::Study(_) | Command::Endurance(_) | Command::Explore(_)) = cli.command {
+        warn_if_unoptimised();
+    }
     let result = match cli.command {
         Some(Command::Replay { files, seed }) => replay(&files, &seed),
         Some(Command::Merge { files }) => merge(&files),
@@ -177,6 +180,12 @@ fn main() -> ExitCode {
         eprintln!("sim: {error}");
         EXIT_USAGE
     }))
+}
+
+fn warn_if_unoptimised() {
+    if cfg!(debug_assertions) {
+        eprintln!("sim: this build is not optimised, and about 15 times slower than: cargo run --release -p sim");
+    }
 }
 
 /// Prints text and ignores errors: standard output might be a closed pipe, which is not a failure of the run.

@@ -89,7 +89,10 @@ pub struct RunArgs {
 /// Executes the command. Returns the exit code.
 pub fn run(args: &RunArgs) -> Result<u8, String> {
     match (args.seed, &args.seeds) {
-        (_, Some(seeds)) => run_many(args, seeds.clone()),
+        (_, Some(seeds)) => {
+            crate::warn_if_unoptimised();
+            run_many(args, seeds.clone())
+        }
         (Some(_), None) if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first => {
             Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into())
         }

@@ -19,6 +19,13 @@ fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
 }
 
 #[test]
+fn only_a_sweep_warns_of_an_unoptimised_build() {
+    let folder = tempfile::tempdir().unwrap();
+    let warns = |seeds| check(folder.path(), &["--profile", "calm", seeds], 0, "digest").contains("not optimised");
+    assert_eq!((warns("--seed=1"), warns("--seeds=1..2")), (false, cfg!(debug_assertions)));
+}
+
+#[test]
 fn unusable_input_is_refused_with_exit_2() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

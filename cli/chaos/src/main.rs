@@ -120,6 +120,9 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
     if json {
         global.output = Some(Format::Json);
     }
+    if cfg!(debug_assertions) && command.is_some() {
+        output::notice(iosdb::UNOPTIMISED);
+    }
     match command {
         None => run::run(&global, &chaos),
         Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),

@@ -212,7 +212,8 @@ fn bench_sweep_has_a_row_for_each_number_of_clients_and_starts_its_own_cluster()
     assert_eq!(read_lines(&root.path().join("latency.csv")).len(), 120);
     let remaining_files: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(remaining_files.len(), 2, "the cluster's directory is gone: {remaining_files:?}");
-    assert!(output.stderr.is_empty(), "no progress bar without a terminal");
+    let warning = if cfg!(debug_assertions) { iosdb::UNOPTIMISED } else { "" };
+    assert_eq!(String::from_utf8_lossy(&output.stderr).trim_end(), warning, "no progress bar without a terminal");
 }
 
 #[test]
