@@ -148,7 +148,7 @@ fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
 fn export_is_complete_and_imports_into_another_cluster() {
     let (old, new) = (start(""), start(""));
     let lease = old.ios(&["lease", "grant", "60s"]).trim().to_owned();
-    let puts: String = (0..3000).map(|key| format!("put k{key:04} {key}\n")).collect();
+    let puts = (0..3000).map(|key| format!("put k{key:04} {key}")).collect::<Vec<_>>().join("; ") + "\n";
     assert_success(&ios_with_stdin(&old, &[], puts.as_bytes()));
     old.ios(&["put", "k0007", "leased", "--lease", &lease]);
     old.ios(&["put", "k0009", "leased", "--lease", &lease]);
@@ -165,7 +165,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     let export_path = file.to_str().unwrap();
 
     // The new cluster gets extra keys that sort before, between and after the exported keys.
-    let extra_puts: String = (0..1500).map(|key| format!("put a{key:04} 1\n")).collect();
+    let extra_puts: String = (0..1500).map(|key| format!("put a{key:04} 1; ")).collect();
     assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
     check(&new, &["import", export_path], "3001 keys written\n", 0);
     check(&new, &["count"], "4503\n", 0);
