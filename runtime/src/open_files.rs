@@ -11,9 +11,9 @@ pub(crate) fn needed(limits: ClientLimits) -> u64 {
 }
 
 /// The number of file descriptors needed on top of the connection limit. This includes the surplus connections that
-/// each thread may briefly hold above the limit, and the poller, waker and io_uring of each worker thread.
+/// each thread may briefly hold above the limit, and the poller and waker of each worker thread.
 fn reserved(limits: ClientLimits) -> usize {
-    RESERVED_FILES + SURPLUS_MAX + limits.threads * (SURPLUS_MAX + 4)
+    RESERVED_FILES + SURPLUS_MAX + limits.threads * (SURPLUS_MAX + 3)
 }
 
 /// Raises the limit of open files to what `limits` requires, as far as the system allows. If that is not enough, fewer

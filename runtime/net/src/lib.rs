@@ -16,18 +16,13 @@
 //! pipe.push_chunks(&["hello".into()]);
 //! poll.poll(&mut events, None)?;
 //! events.iter().for_each(|event| pipe.ready(event));
-//! pipe.flush(None)?;
+//! pipe.flush()?;
 //! assert_eq!(client.peek(&mut [0; 8])?, 5);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-//! [`Stream`] decodes the frames on a pipe, and [`IoBatch`] reads or writes many pipes with one system call.
+//! [`Stream`] decodes the frames on a pipe.
 
 pub mod clock;
-#[cfg_attr(
-    not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
-    path = "no_io_uring.rs"
-)]
-mod io_uring;
 mod listener;
 mod log_limiter;
 pub mod names;
@@ -40,7 +35,6 @@ mod timer;
 pub mod tls;
 mod tls_error;
 
-pub use io_uring::{BATCH_MAX, BATCH_MIN, BatchRead, IoBatch};
 pub use listener::{BoundSocket, ListenError, Listener};
 pub use log_limiter::LogLimiter;
 pub use pipe::{Pipe, PipeError};

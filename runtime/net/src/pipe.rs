@@ -1,10 +1,10 @@
 //! A non-blocking TCP connection with a send queue and optional TLS. Small pieces of data are coalesced, so that they
-//! are sent with few system calls. A *batched* read or write is one that io_uring performs for many sockets at once.
+//! are sent with few system calls.
 //!
 //! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call returns
 //! `WouldBlock`. A read that does not fill its buffer also clears `is_readable`.
 
-use crate::{io_uring::BatchRead, tls::Session, tls_error::TlsError};
+use crate::{tls::Session, tls_error::TlsError};
 use bytes::{Bytes, BytesMut};
 use iosdb_core::wire::Encoded;
 use mio::{Interest, Registry, Token, net::TcpStream};
@@ -14,7 +14,6 @@ use std::{
     io::{self, IoSlice, Read, Write},
     mem,
     net::Shutdown,
-    os::fd::{AsFd, BorrowedFd},
     time::Duration,
 };
 
@@ -173,54 +172,32 @@ impl Pipe {
     /// Reads once into `scratch`. Returns the number of bytes, or `None` if no data is available.
     fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, PipeError> {
         while self.is_readable {
-            let result = self.socket.read(scratch);
-            if let Some(length) = self.on_read(result, scratch.len())? {
-                return Ok(Some(length));
+            match self.socket.read(scratch) {
+                Ok(0) => return Err(PipeError::Closed),
+                Ok(length) => {
+                    // A short read has drained the socket, and new data will cause another event. But if the end of the
+                    // stream was already reported, no event follows, so the socket stays readable until a read
+                    // returns 0.
+                    self.is_readable = self.has_ended || length == scratch.len();
+                    return Ok(Some(length));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(PipeError::Io(error)),
             }
         }
         Ok(None)
-    }
-
-    /// Updates the state after a read into a buffer of `capacity` bytes. Returns the number of bytes read, if any.
-    fn on_read(&mut self, result: io::Result<usize>, capacity: usize) -> Result<Option<usize>, PipeError> {
-        match result {
-            Ok(0) => return Err(PipeError::Closed),
-            Ok(length) => {
-                // A short read has drained the socket, and new data will cause another event. But if the end of the
-                // stream was already reported, no event follows, so the socket stays readable until a read returns 0.
-                self.is_readable = self.has_ended || length == capacity;
-                return Ok(Some(length));
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(PipeError::Io(error)),
-        }
-        Ok(None)
-    }
-
-    /// The socket for a batched read, if data may be available.
-    pub fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
-        self.is_readable.then(|| self.socket.as_fd())
     }
 
     /// Passes available data to `consume`, and subtracts the number of bytes read from `budget`. Stops after about
     /// `budget` or `READ_PER_TURN_MAX` bytes, whichever is less.
-    ///
-    /// The data in `batched`, which an io_uring batch has already read, is passed first. Further reads use `scratch`.
     pub fn read_with_budget<E: From<PipeError>>(
         &mut self,
-        batched: Option<BatchRead<'_>>,
         budget: &mut usize,
         scratch: &mut [u8],
         mut consume: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let stop_at = budget.saturating_sub(READ_PER_TURN_MAX);
-        if let Some(BatchRead { result, buffer }) = batched
-            && let Some(length) = self.on_read(result, buffer.len())?
-        {
-            *budget = budget.saturating_sub(length);
-            self.deliver(&buffer[..length], &mut consume)?;
-        }
         while *budget > stop_at
             && let Some(length) = self.read(scratch)?
         {
@@ -256,9 +233,8 @@ impl Pipe {
         result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
     }
 
-    /// Moves encrypted bytes from the TLS session to the send queue. Call this before a batched write, which sends only
-    /// bytes from that queue.
-    pub fn queue_encrypted(&mut self) {
+    /// Moves encrypted bytes from the TLS session to the send queue.
+    fn queue_encrypted(&mut self) {
         if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
             self.queued_bytes += output.len();
             self.queue.push_back(output.into());
@@ -300,37 +276,17 @@ impl Pipe {
         }
     }
 
-    /// The queued data for a batched write, if it is contiguous.
-    pub fn batch_write_data(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
-        let piece = match self.queue.front() {
-            None => &self.coalesced[..],
-            Some(only) if self.queue.len() == 1 && self.coalesced.is_empty() => only,
-            Some(_) => return None,
-        };
-        (self.is_writable && !piece.is_empty()).then(|| (self.socket.as_fd(), piece))
-    }
-
-    /// Sends as much as the socket accepts. `batched` is the result of a batched write of the front piece.
-    pub fn flush(&mut self, batched: Option<io::Result<usize>>) -> Result<(), PipeError> {
-        if let Some(result) = batched {
-            self.on_written(result)?;
-        }
+    /// Sends as much as the socket accepts.
+    pub fn flush(&mut self) -> Result<(), PipeError> {
         self.queue_encrypted();
         while self.is_writable && self.queued_bytes > 0 {
-            let result = self.write();
-            self.on_written(result)?;
-        }
-        Ok(())
-    }
-
-    /// Updates the state after a write.
-    fn on_written(&mut self, result: io::Result<usize>) -> Result<(), PipeError> {
-        match result {
-            Ok(0) => return Err(PipeError::Closed),
-            Ok(written) => self.discard_sent(written),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_writable = false,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(PipeError::Io(error)),
+            match self.write() {
+                Ok(0) => return Err(PipeError::Closed),
+                Ok(written) => self.discard_sent(written),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_writable = false,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(PipeError::Io(error)),
+            }
         }
         Ok(())
     }

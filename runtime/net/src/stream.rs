@@ -1,7 +1,6 @@
 //! A TCP connection that carries frames, decoded into messages.
 
 use crate::{
-    io_uring::BatchRead,
     pipe::{Pipe, PipeError},
     read_buffer::ReadBuffer,
 };
@@ -69,15 +68,10 @@ impl<M: Framed> Stream<M> {
     }
 
     /// Passes each received message to `consume`. Stops after the number of bytes that one connection may read per
-    /// iteration of the event loop. `batched` is the data that an io_uring batch has already read.
-    pub fn read(
-        &mut self,
-        batched: Option<BatchRead<'_>>,
-        read_buffer: &mut ReadBuffer,
-        mut consume: impl FnMut(M),
-    ) -> Result<(), StreamError> {
+    /// iteration of the event loop.
+    pub fn read(&mut self, read_buffer: &mut ReadBuffer, mut consume: impl FnMut(M)) -> Result<(), StreamError> {
         let Self { pipe, reader } = self;
-        pipe.read_with_budget(batched, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
+        pipe.read_with_budget(&mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
             while let Some(message) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
                 consume(message);
             }
@@ -89,13 +83,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.push(frame);
     }
 
-    /// See [`Pipe::queue_encrypted`].
-    pub fn queue_encrypted(&mut self) {
-        self.pipe.queue_encrypted();
-    }
-
-    /// Sends as much as the socket accepts. `batched` is the result of a batched write.
-    pub fn flush(&mut self, batched: Option<io::Result<usize>>) -> Result<(), StreamError> {
-        Ok(self.pipe.flush(batched)?)
+    /// Sends as much as the socket accepts.
+    pub fn flush(&mut self) -> Result<(), StreamError> {
+        Ok(self.pipe.flush()?)
     }
 }

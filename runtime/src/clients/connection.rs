@@ -4,7 +4,7 @@ use super::native::Native;
 use iosdb_core::{Caller, Time, wire::MAGIC};
 use iosdb_gateway::Scope;
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
-use std::{net::SocketAddr, os::fd::BorrowedFd};
+use std::net::SocketAddr;
 
 /// A socket that a listener has accepted.
 pub(crate) struct Accepted {
@@ -141,11 +141,6 @@ impl Connection {
     /// Whether there may be data to read, and backpressure does not prevent reading.
     pub(super) fn may_read(&self) -> bool {
         self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
-    }
-
-    /// The socket for a batched read, if [`Connection::may_read`]. TLS handshakes are queued separately.
-    pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
-        if self.may_read() && !self.pipe.is_handshaking() { self.pipe.batch_read_socket() } else { None }
     }
 
     /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.

@@ -45,7 +45,7 @@ use iosdb_core::{
 };
 use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{
-    BATCH_MIN, IoBatch, Listener, LogLimiter, ReadBuffer,
+    Listener, LogLimiter, ReadBuffer,
     clock::{Clock, until},
 };
 use mio::{Events, Poll, event::Event};
@@ -97,7 +97,6 @@ pub(crate) struct Clients {
     handshakes: FairQueue<ConnectionId>,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
-    io_batch: IoBatch,
     read_buffer: ReadBuffer,
     encoder: Encoder,
     /// Set only on the node's thread, which reports the status of the certificates.
@@ -126,7 +125,6 @@ impl Clients {
             readable: VecDeque::new(),
             handshakes: FairQueue::default(),
             unsent: Vec::new(),
-            io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
             certificates: PortCertificates::default(),

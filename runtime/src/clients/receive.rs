@@ -10,11 +10,11 @@ use super::{
 use crate::source::Source;
 use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
 use iosdb_gateway::{Gateway, Scope};
-use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
+use iosdb_net::{PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
 
-/// Maximum bytes read from all clients in one loop iteration. The last read or io_uring batch may overshoot it.
+/// Maximum bytes read from all clients in one loop iteration. The last read may overshoot it.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
@@ -44,7 +44,7 @@ impl Clients {
         self.read_round_robin(now, inputs);
         for _ in 0..HANDSHAKES_PER_TURN {
             let Some(id) = self.handshakes.pop_front() else { break };
-            if let Err(why) = self.read(now, id, None, &mut { READ_BYTES_PER_TURN }, inputs) {
+            if let Err(why) = self.read(now, id, &mut { READ_BYTES_PER_TURN }, inputs) {
                 self.close(now, id, &why, inputs);
             }
             // An HTTP request may have arrived with the end of the handshake.
@@ -88,28 +88,16 @@ impl Clients {
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_round_robin(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        let (mut budget, mut remaining, mut deferred) = (READ_BYTES_PER_TURN, self.readable.len(), Vec::new());
-        while remaining > 0 && budget > 0 {
-            let batch_size = remaining.min(BATCH_MAX);
-            self.io_batch
-                .receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.batch_read_socket()));
-            for index in 0..batch_size {
-                let id = self.readable.pop_front().expect("the queue still holds the rest of this batch");
-                if let Some(connection) = self.table.get(id).filter(|connection| connection.pipe.is_handshaking()) {
-                    self.handshakes.push_back(tenant_of(connection.address), HANDSHAKE_COST_BYTES, id);
-                    continue;
-                }
-                let is_budget_spent = budget == 0;
-                if let Err(why) = self.read(now, id, Some(index), &mut budget, inputs) {
-                    self.close(now, id, &why, inputs);
-                }
-                deferred.extend(self.readable.pop_back_if(|last| is_budget_spent && *last == id));
+        let mut budget = READ_BYTES_PER_TURN;
+        // A connection that has more data returns to the end of the queue, and waits for the next iteration.
+        for _ in 0..self.readable.len() {
+            let Some(id) = self.readable.pop_front_if(|_| budget > 0) else { break };
+            if let Some(connection) = self.table.get(id).filter(|connection| connection.pipe.is_handshaking()) {
+                self.handshakes.push_back(tenant_of(connection.address), HANDSHAKE_COST_BYTES, id);
+            } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
+                self.close(now, id, &why, inputs);
             }
-            remaining -= batch_size;
         }
-        // The deferred connections still have data, because the budget ran out before their read. They go first in the
-        // next iteration.
-        deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
     /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
@@ -125,13 +113,11 @@ impl Clients {
         is_promoted
     }
 
-    /// Reads from one connection. `batch_index` is its position in the last io_uring batch, if any. On an error, the
-    /// caller must close the connection; the error's text is the reason.
+    /// Reads from one connection. On an error, the caller must close the connection; the error's text is the reason.
     fn read(
         &mut self,
         now: Time,
         id: ConnectionId,
-        batch_index: Option<usize>,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
@@ -142,7 +128,7 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        match self.read_socket(now, id, batch_index, budget, inputs) {
+        match self.read_socket(now, id, budget, inputs) {
             Ok(()) => {}
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
@@ -179,11 +165,10 @@ impl Clients {
         &mut self,
         now: Time,
         id: ConnectionId,
-        batch_index: Option<usize>,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
-        let Self { table, gateway, io_batch, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
+        let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
         let admission = match (self.is_open, connection.is_surplus) {
             (false, _) => Admission::Nothing,
@@ -207,11 +192,10 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result =
-            pipe.read_with_budget(batch_index.and_then(|index| io_batch.received(index)), budget, scratch, |bytes| {
-                *active_at = if is_progress { now } else { *active_at };
-                deliver(protocol, caller, gateway, bytes)
-            });
+        let result = pipe.read_with_budget(budget, scratch, |bytes| {
+            *active_at = if is_progress { now } else { *active_at };
+            deliver(protocol, caller, gateway, bytes)
+        });
         if let Some(first_bytes) = connection.detect_protocol()? {
             if connection.pipe.tls().is_none() && connection.listener_scope != Scope::Monitoring {
                 self.plaintext_connections.inc();

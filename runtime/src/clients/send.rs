@@ -10,8 +10,7 @@ use super::{
 use bytes::Bytes;
 use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse, wire::Encoded};
 use iosdb_gateway::Gateway;
-use iosdb_net::BATCH_MAX;
-use std::{collections::VecDeque, io};
+use std::collections::VecDeque;
 
 impl Clients {
     /// Queues the node's response for a native client.
@@ -64,38 +63,24 @@ impl Clients {
             mark_unsent(&mut self.unsent, id, connection);
         }
         let mut unsent = std::mem::take(&mut self.unsent);
-        for batch in unsent.chunks(BATCH_MAX) {
-            for id in batch {
-                self.table.get_mut(*id).into_iter().for_each(|connection| connection.pipe.queue_encrypted());
-            }
-            self.io_batch.send(batch.iter().map(|id| self.table.get(*id)?.pipe.batch_write_data()));
-            for (index, id) in batch.iter().enumerate() {
-                if let Err(why) = self.send(now, *id, self.io_batch.sent(index), inputs) {
-                    self.close(now, *id, &why, inputs);
-                }
+        for id in unsent.drain(..) {
+            if let Err(why) = self.send(now, id, inputs) {
+                self.close(now, id, &why, inputs);
             }
         }
-        unsent.clear();
         self.unsent = unsent;
         for id in self.table.evictions_for_memory(&mut self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
         }
     }
 
-    /// Sends on one connection. If the caller has already written to the socket, as part of a batch of writes to many
-    /// sockets, `batched_result` is the result of that write. A returned error is the reason to close the connection.
-    fn send(
-        &mut self,
-        now: Time,
-        id: ConnectionId,
-        mut batched_result: Option<io::Result<usize>>,
-        inputs: &mut VecDeque<Input>,
-    ) -> Result<(), String> {
+    /// Sends on one connection. A returned error is the reason to close the connection.
+    fn send(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> Result<(), String> {
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_in_send_queue = false;
         loop {
             let queued = connection.pipe.queued();
-            connection.pipe.flush(batched_result.take()).map_err(|error| error.to_string())?;
+            connection.pipe.flush().map_err(|error| error.to_string())?;
             if connection.pipe.queued() < queued {
                 connection.active_at = now;
             }

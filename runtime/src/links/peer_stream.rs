@@ -52,7 +52,7 @@ impl PeerStream {
         if let Ok(chunks) = Encoder::default().encode(&message) {
             self.pipe.push_chunks(chunks);
             // If this fails, the client only sees the end of the connection.
-            let _ = self.pipe.flush(None);
+            let _ = self.pipe.flush();
         }
     }
 
@@ -93,7 +93,7 @@ impl PeerStream {
         let Self { pipe, reader, outbox, .. } = self;
         let (mut acks_owed, mut transfer_reported) = (0, false);
         let mut budget = usize::MAX;
-        let read = pipe.read_with_budget(None, &mut budget, &mut buffer.scratch, |mut bytes| {
+        let read = pipe.read_with_budget(&mut budget, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {

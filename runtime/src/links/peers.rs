@@ -35,7 +35,7 @@ use iosdb_core::{
     wire::{FrameError, Kind},
 };
 use iosdb_net::{
-    IoBatch, Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
+    Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
     clock::unix_seconds,
     enqueue_once,
     names::{Address, Resolver},
@@ -91,7 +91,6 @@ pub(crate) struct Peers {
     links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
-    io_batch: IoBatch,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
@@ -162,7 +161,6 @@ impl Peers {
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
-            io_batch: IoBatch::with_min(2),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             traffic: Traffic::new(metrics),
@@ -378,18 +376,13 @@ impl Peers {
         }
     }
 
-    /// Sends the queued data. A frame for several peers is sent with a single io_uring call where possible. With
-    /// separate calls, the kernel might wake the first receiver on this CPU, which would delay the remaining sends.
+    /// Sends the queued data.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
-        for number in &unsent {
-            self.sockets.get_mut(*number).into_iter().for_each(|socket| socket.stream.pipe.queue_encrypted());
-        }
-        self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.batch_write_data()));
-        for (position, number) in unsent.drain(..).enumerate() {
+        for number in unsent.drain(..) {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
             socket.has_unsent = false;
-            if let Err(error) = socket.stream.pipe.flush(self.io_batch.sent(position)) {
+            if let Err(error) = socket.stream.pipe.flush() {
                 self.close(now, number, &error.to_string(), inputs);
             }
         }
@@ -582,7 +575,7 @@ impl Peers {
         }
         if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
             // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
-            let (_, remote) = (socket.stream.pipe.flush(None), socket.remote);
+            let (_, remote) = (socket.stream.pipe.flush(), socket.remote);
             self.log_refusal(now, remote, &why.to_string());
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));

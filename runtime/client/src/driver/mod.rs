@@ -49,7 +49,7 @@ use iosdb_core::{
     wire::Encoder,
 };
 use iosdb_net::{
-    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, Pipe, ReadBuffer, Slab, Stream, Timer,
+    PROGRESS_INTERVAL, Pipe, ReadBuffer, Slab, Stream, Timer,
     clock::Clock,
     enqueue_once,
     names::{Address, Resolver},
@@ -171,7 +171,6 @@ pub struct Driver {
     /// The number of attempts for each operation that was sent more than once.
     attempt_counts: BTreeMap<OperationId, u32>,
     read_buffer: ReadBuffer,
-    io_batch: IoBatch,
     /// For each address, why its last connection or connection attempt failed. A new connection removes the entry.
     connection_errors: BTreeMap<String, MemberError>,
     /// The addresses that were passed to [`Driver::new`].
@@ -241,7 +240,6 @@ impl Driver {
             watch_count: 0,
             attempt_counts: BTreeMap::new(),
             read_buffer: ReadBuffer::default(),
-            io_batch: IoBatch::with_min(BATCH_MIN),
             connection_errors: BTreeMap::new(),
             initial_addresses: addresses.to_owned(),
             tls: None,
@@ -348,18 +346,15 @@ impl Driver {
         self.record_readiness();
         self.attach_resolved();
         let mut handshakes_left = HANDSHAKES_PER_TURN;
-        for batch in std::mem::take(&mut self.ready_connections).chunks(BATCH_MAX) {
-            self.io_batch.receive(batch.iter().map(|key| self.connections.get(*key)?.batch_read_socket()));
-            for (slot, key) in batch.iter().enumerate() {
-                let pipe = self.connections.get(*key).map(|connection| connection.stream.pipe());
-                let is_handshake = pipe.is_some_and(|pipe| pipe.is_handshaking() && pipe.is_readable());
-                if is_handshake && handshakes_left == 0 {
-                    self.ready_connections.push(*key);
-                    continue;
-                }
-                handshakes_left -= usize::from(is_handshake);
-                self.poll_connection(*key, slot);
+        for key in std::mem::take(&mut self.ready_connections) {
+            let pipe = self.connections.get(key).map(|connection| connection.stream.pipe());
+            let is_handshake = pipe.is_some_and(|pipe| pipe.is_handshaking() && pipe.is_readable());
+            if is_handshake && handshakes_left == 0 {
+                self.ready_connections.push(key);
+                continue;
             }
+            handshakes_left -= usize::from(is_handshake);
+            self.poll_connection(key);
         }
         self.wake_due_lanes();
         self.step();
@@ -639,9 +634,8 @@ impl Driver {
         }
     }
 
-    /// Reads from one connection, after completing its setup if necessary. `slot` is the connection's position in the
-    /// last io_uring batch.
-    fn poll_connection(&mut self, key: u64, slot: usize) {
+    /// Reads from one connection, after completing its setup if necessary.
+    fn poll_connection(&mut self, key: u64) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.is_ready = false;
         if !connection.is_established {
@@ -674,7 +668,7 @@ impl Driver {
         let SharedConnection { stream, lanes, is_ready, has_unsent, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let mut is_login_rejected = false;
-        let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
+        let read = stream.read(&mut self.read_buffer, |mut response| {
             self.has_response = true;
             is_login_rejected |=
                 matches!(response, ClientResponse::Refused { refusal: Refusal::Denied(Denial::Credentials), .. });
@@ -727,20 +721,13 @@ impl Driver {
 
     fn flush(&mut self) {
         let mut unsent = std::mem::take(&mut self.connections_to_flush);
-        for batch in unsent.chunks(BATCH_MAX) {
-            for key in batch {
-                self.connections.get_mut(*key).into_iter().for_each(|connection| connection.stream.queue_encrypted());
-            }
-            self.io_batch.send(batch.iter().map(|key| self.connections.get(*key)?.stream.pipe().batch_write_data()));
-            for (slot, key) in batch.iter().enumerate() {
-                let Some(connection) = self.connections.get_mut(*key) else { continue };
-                connection.has_unsent = false;
-                if let Err(cause) = connection.stream.flush(self.io_batch.sent(slot)) {
-                    self.on_disconnect(*key, cause.into());
-                }
+        for key in unsent.drain(..) {
+            let Some(connection) = self.connections.get_mut(key) else { continue };
+            connection.has_unsent = false;
+            if let Err(cause) = connection.stream.flush() {
+                self.on_disconnect(key, cause.into());
             }
         }
-        unsent.clear();
         self.connections_to_flush = unsent;
     }
 

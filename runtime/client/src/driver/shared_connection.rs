@@ -6,7 +6,6 @@ use iosdb_net::Stream;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    os::fd::BorrowedFd,
     vec,
 };
 
@@ -53,14 +52,6 @@ impl SharedConnection {
             lanes,
             detached_lanes,
         }
-    }
-
-    /// The socket for a batched read, if data may be available. Returns `None` until the connection is established: the
-    /// socket reports a failed connection attempt only once, and a read would consume that error. Also returns `None`
-    /// during the TLS handshake, whose reads may be deferred to a later turn.
-    pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
-        let pipe = self.stream.pipe();
-        if self.is_established && !pipe.is_handshaking() { pipe.batch_read_socket() } else { None }
     }
 
     /// Whether `lane` may be attached, given its group and the address it wants to connect to.

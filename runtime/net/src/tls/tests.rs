@@ -109,8 +109,8 @@ fn pipes_speak_tls_as_client_and_as_server() {
         events.iter().for_each(|event| pipes[event.token().0].ready(event));
         for (pipe, received) in pipes.iter_mut().zip(&mut received) {
             let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::PipeError::Io);
-            pipe.read_with_budget(None, &mut { usize::MAX }, &mut [0; 4096], take).unwrap();
-            pipe.flush(None).unwrap();
+            pipe.read_with_budget(&mut { usize::MAX }, &mut [0; 4096], take).unwrap();
+            pipe.flush().unwrap();
         }
     }
     let server = pipes[1].tls().unwrap();

@@ -266,7 +266,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     let mut fixture = Fixture::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
-    // Each request is sent in two halves. The larger requests do not fit into the buffer of a batched read.
+    // Each request is sent in two halves.
     let request = |tag| {
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
     };

@@ -59,7 +59,7 @@ fn the_operating_system_closes_connections_that_acknowledge_nothing() {
     let end = (0..POLLS_MAX).find_map(|_| {
         poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         events.iter().for_each(|event| pipe.ready(event));
-        pipe.flush(None).err()
+        pipe.flush().err()
     });
     assert!(matches!(&end, Some(PipeError::Io(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
 }
