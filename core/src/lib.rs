@@ -83,9 +83,7 @@ pub use level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL};
 pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError, WatchStatus};
-pub use options::{
-    Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal, Thrifty,
-};
+pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal};
 pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
 pub use ram_cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver};
 pub use ram_disk::{InstantDisk, RamDisk};

@@ -45,7 +45,7 @@ pub struct Options {
     pub explicit_commit: bool,
     /// Whether a batch is sent only to a quorum at first, and to the other members if the quorum does not answer in
     /// time.
-    pub thrifty: Thrifty,
+    pub thrifty: bool,
     /// Which members run phase 2 on behalf of this node while it is the leader.
     pub delegate: Delegate,
     /// What this node does, as a follower, with requests that need the leader: commands and leader reads. Requests from
@@ -98,19 +98,6 @@ pub struct Options {
     pub launch: Option<Box<Launch>>,
 }
 
-/// Which members a batch is sent to initially: all, or only a quorum.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Thrifty {
-    /// Every batch is sent to all members.
-    Off,
-    /// A batch is first sent to a quorum only.
-    On,
-    /// Whichever of `On` and `Off` is faster. A leader that runs phase 2 itself measures both; a delegate sends to all
-    /// members.
-    #[default]
-    Auto,
-}
-
 /// Which members run phase 2 for a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Delegate {
@@ -133,29 +120,6 @@ pub enum Participant {
     /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it asks
     /// the leader for a read index, and replies once it has executed the log up to that index.
     Forward,
-}
-
-impl fmt::Display for Thrifty {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Thrifty::Off => "off",
-            Thrifty::On => "on",
-            Thrifty::Auto => "auto",
-        })
-    }
-}
-
-impl FromStr for Thrifty {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "off" => Ok(Thrifty::Off),
-            "on" => Ok(Thrifty::On),
-            "auto" => Ok(Thrifty::Auto),
-            _ => Err(format!("\"{text}\" is neither on, off nor auto")),
-        }
-    }
 }
 
 impl fmt::Display for Delegate {
@@ -213,7 +177,7 @@ impl Default for Options {
             max_batch_bytes: 1 << 20,
             batch_interval: Span::ZERO,
             explicit_commit: true,
-            thrifty: Thrifty::Auto,
+            thrifty: false,
             delegate: Delegate::None,
             participant: Participant::Redirect,
             participant_read: false,
@@ -248,7 +212,7 @@ pub struct OptionError {
 impl Options {
     /// Whether a leader selects members by latency, for thrifty sends or delegation.
     pub fn selects_members_by_latency(&self) -> bool {
-        self.thrifty != Thrifty::Off || self.delegate != Delegate::None
+        self.thrifty || self.delegate != Delegate::None
     }
 
     /// Whether a request that took this long is reported as slow.

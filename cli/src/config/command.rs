@@ -7,7 +7,6 @@ use crate::{
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use iosdb_core::Thrifty;
 use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::Persistence;
 use serde_json::{Value, json};
@@ -242,9 +241,9 @@ impl Example {
         let hosts = self.hosts()?;
         let nodes = hosts.len();
         let (quorum, thrifty, delegate, participant) = match self.preset {
-            Preset::Simple => ("majority".to_owned(), Thrifty::Auto, "none", "redirect"),
-            Preset::Delegated => ("majority".to_owned(), Thrifty::Auto, "forwarder", "forward"),
-            Preset::Fpaxos => (format!("fixed:{}", 2.min(nodes)), Thrifty::On, "none", "redirect"),
+            Preset::Simple => ("majority".to_owned(), "off", "none", "redirect"),
+            Preset::Delegated => ("majority".to_owned(), "off", "forwarder", "forward"),
+            Preset::Fpaxos => (format!("fixed:{}", 2.min(nodes)), "on", "none", "redirect"),
         };
         let mut text = format!(
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
@@ -293,7 +292,7 @@ mod tests {
         assert_eq!(simple.options.delegate, iosdb_core::Delegate::None);
         assert_eq!(example(5, Preset::Delegated).options.delegate, iosdb_core::Delegate::Forwarder);
         let fpaxos = example(5, Preset::Fpaxos);
-        assert_eq!((fpaxos.options.thrifty, simple.options.thrifty), (Thrifty::On, Thrifty::Auto));
+        assert_eq!((fpaxos.options.thrifty, simple.options.thrifty), (true, false));
         assert_eq!(fpaxos.configuration.draft().quorum.to_string(), "fixed:2");
     }
 

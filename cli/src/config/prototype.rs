@@ -314,7 +314,7 @@ fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use iosdb_core::{Delegate, Participant, Span, Thrifty};
+    use iosdb_core::{Delegate, Participant, Span};
     use iosdb_server::Persistence;
 
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";
@@ -361,7 +361,7 @@ PersistenceMode = osync
     fn every_key_is_converted() {
         let file = file(EVERY_KEY);
         let options = &file.options;
-        assert!(options.participant_read && options.explicit_commit && options.thrifty == Thrifty::On);
+        assert!(options.participant_read && options.explicit_commit && options.thrifty);
         assert_eq!((options.delegate, options.participant), (Delegate::Rotate(1), Participant::Forward));
         assert_eq!((options.batch_interval, options.max_batch), (Span::millis(12), 34));
         assert_eq!((options.length, options.snapshot_interval), (1000, 6));

@@ -150,7 +150,7 @@ settings! {
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     explicit_commit: boolean() => file.options.explicit_commit;
     /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
-    thrifty: parsed("\"auto\", \"on\" or \"off\"") => file.options.thrifty;
+    thrifty: choice(&[("on", true), ("off", false)]) => file.options.thrifty;
     /// Which members run phase 2 for this member while it leads.
     delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
         => file.options.delegate;

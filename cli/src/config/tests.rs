@@ -2,7 +2,7 @@
 
 use super::*;
 use expect_test::{Expect, expect};
-use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
+use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span};
 use iosdb_net::tls::{PeerRules, TlsMode};
 
 const MEMBERS: &str = r#"
@@ -131,7 +131,7 @@ fn every_key_sets_its_option() {
         max_batch_bytes: 1200,
         batch_interval: Span::millis(13),
         explicit_commit: false,
-        thrifty: Thrifty::On,
+        thrifty: true,
         delegate: Delegate::Rotate(2),
         participant: Participant::Forward,
         participant_read: true,
@@ -403,16 +403,14 @@ fn members_need_distinct_ids_and_addresses() {
 }
 
 #[test]
-fn thrifty_has_three_modes() {
+fn thrifty_is_on_or_off() {
     let read = |value: &str| {
         let file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}[node]\nthrifty = {value}\n"));
         file.map(|file| file.options.thrifty).map_err(|error| error.message)
     };
-    for (value, thrifty) in [("\"on\"", Thrifty::On), ("\"off\"", Thrifty::Off), ("\"auto\"", Thrifty::Auto)] {
-        assert_eq!(read(value), Ok(thrifty));
-    }
-    expect![[r#"thrifty in [node] must be "auto", "on" or "off": "sometimes" is neither on, off nor auto"#]]
-        .assert_eq(&read("\"sometimes\"").unwrap_err());
+    assert_eq!((read("\"on\""), read("\"off\"")), (Ok(true), Ok(false)));
+    expect![[r#"thrifty in [node] must be "on" or "off": "auto" is unknown"#]]
+        .assert_eq(&read("\"auto\"").unwrap_err());
 }
 
 #[test]

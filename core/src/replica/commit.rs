@@ -27,7 +27,6 @@ use crate::{
     journal::Record,
     limits::Limit,
     message::PeerMessage,
-    options::Thrifty,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -304,7 +303,7 @@ impl Replica {
             .map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
-        let uses_ring = self.options.thrifty == Thrifty::On && !needs_repair_target && self.links.votes();
+        let uses_ring = self.options.thrifty && !needs_repair_target && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
             return;

@@ -38,7 +38,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
-    options::{Delegate, Participant, Thrifty},
+    options::{Delegate, Participant},
     quorum::MEMBERS_MAX,
     time::Time,
 };
@@ -207,16 +207,10 @@ impl Replica {
     /// The members to send an `Accept` to first; `None` means all. Members in `holders` already have the batch, and
     /// accept it without an `Accept`.
     #[inline]
-    pub(super) fn initial_acceptors(&self, now: Time, index: Index, holders: NodeSet) -> Option<NodeSet> {
-        let is_thrifty = match (self.options.thrifty, &self.role) {
-            (Thrifty::On, _) => true,
-            (Thrifty::Auto, Role::Leader(leader)) => {
-                index > leader.recovered_until && leader.adaptive_thrifty.applies(index)
-            }
-            _ => false,
-        };
+    pub(super) fn initial_acceptors(&self, now: Time, holders: NodeSet) -> Option<NodeSet> {
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        let is_thrifty = is_thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
+        let is_thrifty =
+            self.options.thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
@@ -269,7 +263,7 @@ impl Replica {
         let earlier_run = running.get(&index).filter(|earlier_run| earlier_run.digest == digest);
         let accepted = earlier_run.map_or(NodeSet::EMPTY, |earlier_run| earlier_run.accepted);
         let holders = accepted.with(me).with(from);
-        let targets = self.initial_acceptors(turn.now, index, holders);
+        let targets = self.initial_acceptors(turn.now, holders);
         let running = &mut self.delegations.running;
         let (sent, copies) = (turn.now, ResentCopies::default());
         running.insert(index, Delegation { digest, commit_index, accepted, targets, sent, resent: 0, copies });

@@ -13,10 +13,7 @@
 //! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 
-use super::{
-    Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
-    replication::Inflights, window::Window,
-};
+use super::{Role, choice::Decision, latency::PeerLatency, lease::LeaderLease, replication::Inflights, window::Window};
 use crate::{
     batch::{Batch, Stamp},
     ids::{Digest, Incarnation, Index, NodeId, View},
@@ -69,8 +66,6 @@ pub(super) struct Leader {
     pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
     pub(super) latency: PeerLatency,
-    /// Decides whether to ask only a quorum of peers, for `thrifty = auto`.
-    pub(super) adaptive_thrifty: AdaptiveThrifty,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     pub(super) delegation_count: u64,
     /// The part of the recovered range that is still to be processed. The leader proposes each of these batches, unless
@@ -131,7 +126,6 @@ impl Leader {
             inflights: BTreeMap::new(),
             last_forward_nonces: BTreeMap::new(),
             latency: PeerLatency::default(),
-            adaptive_thrifty: AdaptiveThrifty::default(),
             delegation_count: 0,
             recovery_plan: plan,
             gap_until: Index::ZERO,

@@ -30,9 +30,8 @@
 //!
 //! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
 //! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (latency estimates for peers),
-//! `adaptive_thrifty` (whether it is faster to ask only a quorum), `batch_delay` (adaptive batching delay),
-//! `pending_reads` (reads that wait for an answer from peers), `turn` (the context of one step, and messages held back
-//! until the disk has synced).
+//! `batch_delay` (adaptive batching delay), `pending_reads` (reads that wait for an answer from peers), `turn` (the
+//! context of one step, and messages held back until the disk has synced).
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
@@ -48,7 +47,6 @@
 //! [`crate::service`] executes in log order. The replica says which records must be durable before a message leaves
 //! ([`turn`]); the journal reports when those records are durable.
 
-mod adaptive_thrifty;
 pub mod admission;
 mod batch_delay;
 mod changes;

@@ -37,7 +37,7 @@ use crate::{
     journal::Record,
     limits::Limit,
     message::{AcceptDigest, PeerMessage},
-    options::{Options, Thrifty},
+    options::Options,
     send_window::SendWindow,
     time::{Span, Time},
 };
@@ -125,8 +125,7 @@ impl Replica {
         let (view, index) = (leader.view, leader.window.next());
         let digest = batch.digest();
         let is_coordinator = coordinator == self.me;
-        let targets =
-            if is_coordinator { self.initial_acceptors(turn.now, index, NodeSet::only(self.me)) } else { None };
+        let targets = if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.me)) } else { None };
         let leader = self.role.leader_mut();
         leader.window.push(digest, turn.now, coordinator, targets);
         turn.note(Note::Proposed { view, index, digest, recovered });
@@ -226,11 +225,7 @@ impl Replica {
         }
         slot.chosen = true;
         if self.options.selects_members_by_latency() && slot.is_first_try() {
-            let took = turn.now.since(slot.sent);
-            leader.latency.chosen_within(took);
-            if self.options.thrifty == Thrifty::Auto {
-                leader.adaptive_thrifty.record(index, slot.targets.is_some(), took);
-            }
+            leader.latency.chosen_within(turn.now.since(slot.sent));
         }
         turn.note(Note::Chosen { view, index, digest });
         if self.options.explicit_commit {
@@ -281,7 +276,6 @@ impl Replica {
         if let Some(targets) = slot.targets.filter(|_| slot.resent == 0) {
             turn.note(Note::Widened { index });
             leader.latency.late_after(turn.now.since(slot.sent));
-            leader.adaptive_thrifty.record_late_batch();
             for late in targets.difference(slot.accepted).iter() {
                 leader.latency.suspect(late, turn.now, &self.options);
             }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
     Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span,
-    StepObserver, Thrifty, journal,
+    StepObserver, journal,
     message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use iosdb_store::Store;
@@ -66,7 +66,6 @@ pub struct Transcript {
 fn default_options() -> Options {
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
-        thrifty: Thrifty::Off,
         slow_request: Span::ZERO,
         explicit_commit: false,
         ..Options::default()
@@ -92,7 +91,7 @@ impl Cluster {
                 "lease" => draft.lease = Some(value.parse().map_err(|_| bad())?),
                 "ttl" => draft.session_ttl = span()?,
                 "explicit_commit" => options.explicit_commit = value == "on",
-                "thrifty" => options.thrifty = value.parse()?,
+                "thrifty" => options.thrifty = value == "on",
                 "delegate" => options.delegate = value.parse()?,
                 "participant" => options.participant = value.parse()?,
                 "participant_read" => options.participant_read = value == "on",

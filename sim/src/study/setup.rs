@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConfigurationError, Delegate, JournalOptions, MEMBERS_MAX, NodeId, Options,
-    Participant, QuorumSpec, Span, Thrifty,
+    Participant, QuorumSpec, Span,
 };
 use iosdb_sim::internals::world::addresses_of;
 
@@ -25,13 +25,13 @@ pub const MODES: [Mode; 4] = [
         name: "simple",
         about: "the leader sends every batch to every member",
         growth_max: None,
-        set: |options| options.thrifty = Thrifty::Off,
+        set: |options| options.thrifty = false,
     },
     Mode {
         name: "thrifty",
         about: "the leader sends every batch to a phase 2 quorum, and to the other members only after a timeout",
         growth_max: None,
-        set: |options| options.thrifty = Thrifty::On,
+        set: |options| options.thrifty = true,
     },
     Mode {
         name: "delegated",

@@ -8,7 +8,7 @@ use super::store::StoreOption;
 use crate::scenario::ClaimKind;
 use iosdb_checker::history::{Answer, Verb};
 use iosdb_core::{
-    Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown, Thrifty,
+    Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
     message::{Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
     rights::Denial,
@@ -133,7 +133,6 @@ kinds! {
     // from it that no majority can agree with it.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
-    Thrifty { Off On Auto };
     Delegate { None Rotate Forwarder };
     Participant { Redirect Forward };
     Seal { Lazy Eager };

@@ -291,7 +291,6 @@ impl Coverage {
     pub fn record_settings(&mut self, scenario: &Scenario) {
         let options = &scenario.cluster.options;
         self.record_variant(&scenario.cluster.quorum);
-        self.record_variant(&options.thrifty);
         self.record_variant(&options.delegate);
         self.record_variant(&options.participant);
         self.record_variant(&options.journal.seal);

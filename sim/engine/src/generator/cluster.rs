@@ -5,9 +5,7 @@ use crate::{
     choice::round_to_two_digits,
     scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload},
 };
-use iosdb_core::{
-    Delegate, NodeId, NodeSet, Options, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min,
-};
+use iosdb_core::{Delegate, NodeId, NodeSet, Options, Participant, QuorumSpec, Seal, Span, journal::segment_bytes_min};
 
 /// Draws the cluster's size and settings. `substream` is a second, independent random sequence of the same seed, so
 /// drawing from it does not change the values that `draw` yields.
@@ -49,11 +47,7 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     options.max_batch_bytes = if draw.one_in(4) { draw.log_uniform(1, 256) as usize } else { options.max_batch_bytes };
     options.batch_interval = if draw.one_in(3) { Span(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Span::ZERO };
     options.explicit_commit = draw.coin();
-    options.thrifty = match draw.one_in(3) {
-        true => Thrifty::On,
-        false if substream.coin() => Thrifty::Auto,
-        false => Thrifty::Off,
-    };
+    options.thrifty = draw.one_in(3);
     options.participant = if draw.one_in(3) { Participant::Forward } else { Participant::Redirect };
     options.delegate = match draw.range(0, 5) {
         0..=2 => Delegate::None,

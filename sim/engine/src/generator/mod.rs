@@ -549,7 +549,6 @@ pub(super) mod tests {
         "delegate=",
         "delegate=forwarder",
         "thrifty=on",
-        "thrifty=auto",
         "index_exclusivity=on",
         "implicit_commit=on",
         "stop ",

@@ -4,7 +4,7 @@
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;
-use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
+use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span};
 
 /// The value of a `key=value` pair.
 pub trait Value: PartialEq + Sized {
@@ -100,7 +100,7 @@ macro_rules! words {
     )*};
 }
 
-words!(Thrifty, Delegate, Participant);
+words!(Delegate, Participant);
 
 impl Value for Option<Lease> {
     fn read(text: &str) -> Result<Self, String> {

@@ -49,7 +49,7 @@ pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, Sync
 
 use crate::oracle::Oracle;
 use iosdb_core::{
-    DEFAULT_HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span, Thrifty,
+    DEFAULT_HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span,
     client::ClientOptions,
 };
 use iosdb_store::WorkLimits;
@@ -230,9 +230,6 @@ impl Default for Cluster {
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
                 reads_max: 1024,
-                // The scenario decides whether the leader is thrifty, that is, sends a batch only to a quorum at first.
-                // The adaptive mode would make the behaviour depend on the length of a run.
-                thrifty: Thrifty::Off,
                 ..Options::default()
             },
             store_limits: WorkLimits::DEFAULT,
