@@ -1,88 +1,65 @@
-//! A slab with generational keys: keys are never reused, so a stale key finds nothing.
+//! Adds generations to the keys of the crate `slab`, which reuses them. So a stale key finds nothing.
 
-/// The low bits of a key are its slot index; the bits above count how often the slot was reused.
+/// The low bits of a key are its slot index, and the next 32 its generation. The top bits stay free for callers' tags.
 const SLOT_BITS: u32 = 24;
-/// The bits that a key uses. The top bits stay free for callers' tags. A slot's use count wraps after 2^32 uses, long
-/// after any stale key is gone.
-const KEY_MASK: u64 = (1 << (SLOT_BITS + 32)) - 1;
 
 /// Values by key, with constant-time access.
 #[derive(Debug)]
 pub struct Slab<T> {
-    slots: Vec<Slot<T>>,
-    free: Vec<u32>,
-    occupied: usize,
-}
-
-#[derive(Debug)]
-struct Slot<T> {
-    /// The key of the present value, or of the last one if the slot is free.
-    key: u64,
-    value: Option<T>,
+    /// Each value with its whole key.
+    slots: slab::Slab<(u64, T)>,
+    /// Counts removals. It wraps long after any stale key is gone.
+    generation: u32,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { slots: Vec::new(), free: Vec::new(), occupied: 0 }
+        Self { slots: slab::Slab::new(), generation: 0 }
     }
 }
 
 impl<T> Slab<T> {
     /// The key that the next inserted value will get.
     pub fn next_key(&self) -> u64 {
-        match self.free.last() {
-            Some(slot) => (self.slots[*slot as usize].key + (1 << SLOT_BITS)) & KEY_MASK,
-            None => self.slots.len() as u64,
-        }
+        u64::from(self.generation) << SLOT_BITS | self.slots.vacant_key() as u64
     }
 
     /// Inserts a value and returns its key.
     pub fn insert(&mut self, value: T) -> u64 {
         let key = self.next_key();
-        match self.free.pop() {
-            Some(slot) => self.slots[slot as usize] = Slot { key, value: Some(value) },
-            None => {
-                assert!(self.slots.len() < 1 << SLOT_BITS, "the connection limits keep a slab far below 2^24 slots");
-                self.slots.push(Slot { key, value: Some(value) });
-            }
-        }
-        self.occupied += 1;
+        let slot = self.slots.insert((key, value));
+        assert!(slot < 1 << SLOT_BITS, "the connection limits keep a slab far below 2^24 slots");
         key
     }
 
     pub fn remove(&mut self, key: u64) -> Option<T> {
-        let value = self.slot(key)?.value.take()?;
-        self.free.push(slot_of(key) as u32);
-        self.occupied -= 1;
-        Some(value)
+        self.get(key)?;
+        self.generation = self.generation.wrapping_add(1);
+        Some(self.slots.remove(slot_of(key)).1)
     }
 
     pub fn get(&self, key: u64) -> Option<&T> {
-        self.slots.get(slot_of(key)).filter(|slot| slot.key == key)?.value.as_ref()
+        self.slots.get(slot_of(key)).and_then(|(current, value)| (*current == key).then_some(value))
     }
 
     pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
-        self.slot(key)?.value.as_mut()
+        self.slots.get_mut(slot_of(key)).and_then(|(current, value)| (*current == key).then_some(value))
     }
 
     pub fn len(&self) -> usize {
-        self.occupied
+        self.slots.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.occupied == 0
+        self.slots.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        self.slots.iter().filter_map(|slot| Some((slot.key, slot.value.as_ref()?)))
+        self.slots.iter().map(|(_, (key, value))| (*key, value))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut T)> {
-        self.slots.iter_mut().filter_map(|slot| Some((slot.key, slot.value.as_mut()?)))
-    }
-
-    fn slot(&mut self, key: u64) -> Option<&mut Slot<T>> {
-        self.slots.get_mut(slot_of(key)).filter(|slot| slot.key == key)
+        self.slots.iter_mut().map(|(_, (key, value))| (*key, value))
     }
 }
 
@@ -114,6 +91,6 @@ mod tests {
         assert_eq!((slab.get(next), slab.get(keys[1]), slab.get(99)), (Some(&"d"), None, None));
         assert!(slab.get_mut(next).is_some() && slab.get_mut(keys[1]).is_none());
         assert_eq!(slab.iter().map(|(_, value)| *value).collect::<Vec<_>>(), ["a", "d", "c"]);
-        assert_eq!(slab.insert("e"), 3);
+        assert_eq!(slot_of(slab.insert("e")), 3);
     }
 }

@@ -6,6 +6,7 @@
 //! [`Class`], then in the order of insertion, so a run depends only on the events and their order.
 
 use iosdb_core::Time;
+use slab::Slab;
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 /// The order of items that are due at the same instant.
@@ -60,30 +61,21 @@ impl Key {
 #[derive(Debug)]
 struct Slot<T> {
     handle: Handle,
-    item: Option<T>,
+    item: T,
 }
 
 /// A queue of items ordered by time. Items are moved in and out, never copied.
 #[derive(Debug)]
 pub struct EventQueue<T> {
     heap: BinaryHeap<Reverse<Key>>,
-    slots: Vec<Slot<T>>,
-    free_slots: Vec<u32>,
+    slots: Slab<Slot<T>>,
     sequence: u64,
-    length: usize,
     now: Time,
 }
 
 impl<T> Default for EventQueue<T> {
     fn default() -> Self {
-        Self {
-            heap: BinaryHeap::new(),
-            slots: Vec::new(),
-            free_slots: Vec::new(),
-            sequence: 0,
-            length: 0,
-            now: Time::ZERO,
-        }
+        Self { heap: BinaryHeap::new(), slots: Slab::new(), sequence: 0, now: Time::ZERO }
     }
 }
 
@@ -94,24 +86,18 @@ impl<T> EventQueue<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.length
+        self.slots.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.length == 0
+        self.slots.is_empty()
     }
 
     /// Schedules an item. A time in the past counts as now.
     pub fn put(&mut self, time: Time, class: Class, item: T) -> Handle {
-        let position = self.free_slots.pop().map_or(self.slots.len(), |slot| slot as usize);
-        let handle = Handle::new(class, self.sequence, position);
+        let handle = Handle::new(class, self.sequence, self.slots.vacant_key());
         self.sequence += 1;
-        let slot = Slot { handle, item: Some(item) };
-        match self.slots.get_mut(position) {
-            Some(free) => *free = slot,
-            None => self.slots.push(slot),
-        }
-        self.length += 1;
+        self.slots.insert(Slot { handle, item });
         self.heap.push(Reverse(Key::new(time.max(self.now), handle)));
         handle
     }
@@ -145,20 +131,12 @@ impl<T> EventQueue<T> {
     pub fn clear(&mut self) {
         self.heap.clear();
         self.slots.clear();
-        self.free_slots.clear();
-        (self.sequence, self.length, self.now) = (0, 0, Time::ZERO);
+        (self.sequence, self.now) = (0, Time::ZERO);
     }
 
     /// Takes the payload out of a slot, unless the slot has since been reused for another item.
     fn take_from_slot(&mut self, handle: Handle) -> Option<T> {
-        let slot = &mut self.slots[handle.slot()];
-        if slot.handle != handle {
-            return None;
-        }
-        let item = slot.item.take()?;
-        self.free_slots.push(handle.slot() as u32);
-        self.length -= 1;
-        Some(item)
+        (self.slots.get(handle.slot())?.handle == handle).then(|| self.slots.remove(handle.slot()).item)
     }
 }
 
