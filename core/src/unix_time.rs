@@ -3,15 +3,13 @@
 use crate::time::Span;
 use core::{fmt, ops::Sub, str::FromStr};
 use serde::{Deserialize, Serialize};
+use time::{Date, UtcDateTime};
 
-/// Milliseconds since 1970. Its text is RFC 3339 in UTC: `2026-12-28T11:40:05.250Z`.
+/// Milliseconds since 1970. Its text is RFC 3339 in UTC: `2026-12-28T11:40:05.250Z`, or in whole seconds with `{:.0}`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct UnixTime(pub u64);
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
-const MILLIS_PER_DAY: u64 = 24 * 3600 * 1000;
-/// The calendar repeats after 400 years, which have this many days.
-const DAYS_PER_ERA: u64 = 146_097;
 
 impl UnixTime {
     pub const UNKNOWN: UnixTime = UnixTime(0);
@@ -39,27 +37,15 @@ impl Sub<Span> for UnixTime {
     }
 }
 
-fn month_lengths(year: u64) -> [u64; 12] {
-    let is_leap = year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
-    [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
-}
-
-fn year_length(year: u64) -> u64 {
-    month_lengths(year).iter().sum()
-}
-
 impl fmt::Display for UnixTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, seconds, millis) = (self.0 / MILLIS_PER_DAY, self.0 % MILLIS_PER_DAY / 1000, self.0 % 1000);
-        let (mut year, mut month, mut day) = (1970 + days / DAYS_PER_ERA * 400, 0, days % DAYS_PER_ERA);
-        while let Some(rest) = day.checked_sub(year_length(year)) {
-            (year, day) = (year + 1, rest);
-        }
-        while let Some(rest) = day.checked_sub(month_lengths(year)[month]) {
-            (month, day) = (month + 1, rest);
-        }
-        let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-        write!(f, "{year}-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", month + 1, day + 1)
+        let Ok(time) = UtcDateTime::from_unix_timestamp((self.0 / 1000).cast_signed()) else {
+            // RFC 3339 ends with the year 9999.
+            return write!(f, "{} ms after 1970", self.0);
+        };
+        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
+        write!(f, "{year}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}", u8::from(month))?;
+        if f.precision() == Some(0) { f.write_str("Z") } else { write!(f, ".{:03}Z", self.0 % 1000) }
     }
 }
 
@@ -81,7 +67,7 @@ impl FromStr for UnixTime {
 fn parse(text: &str) -> Option<u64> {
     let (date, rest) = text.split_once(['T', 't', ' '])?;
     let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
-    let local = parse_days(date)? * MILLIS_PER_DAY + parse_clock(clock)?;
+    let local = parse_date(date)? + parse_clock(clock)?;
     match zone.split_at(1) {
         ("+", offset) => local.checked_sub(parse_clock(offset)?),
         ("-", offset) => Some(local + parse_clock(offset)?),
@@ -89,14 +75,13 @@ fn parse(text: &str) -> Option<u64> {
     }
 }
 
-/// The days from 1970 to `YYYY-MM-DD`.
-fn parse_days(date: &str) -> Option<u64> {
+/// The milliseconds from 1970 to `YYYY-MM-DD`.
+fn parse_date(date: &str) -> Option<u64> {
     let (year, rest) = date.split_once('-')?;
     let (month, day) = rest.split_once('-')?;
-    let (year, month) =
-        (parse_below(year, 10_000).filter(|year| *year >= 1970)?, parse_below(month, 13)?.checked_sub(1)? as usize);
-    let day = parse_below(day, month_lengths(year)[month] + 1)?.checked_sub(1)?;
-    Some((1970..year).map(year_length).chain(month_lengths(year).into_iter().take(month)).sum::<u64>() + day)
+    let (year, month, day) = (parse_below(year, 10_000)?, parse_below(month, 13)?, parse_below(day, 32)?);
+    let date = Date::from_calendar_date(year as i32, (month as u8).try_into().ok()?, day as u8).ok()?;
+    u64::try_from(date.midnight().as_utc().unix_timestamp() * 1000).ok()
 }
 
 /// Converts `HH:MM`, `HH:MM:SS` or `HH:MM:SS.FRACTION` to milliseconds.
@@ -121,6 +106,8 @@ mod tests {
     fn text_is_rfc_3339() {
         assert_eq!(UnixTime(951_827_696_789).to_string(), "2000-02-29T12:34:56.789Z");
         assert_eq!(UnixTime(4_107_542_400_000).to_string(), "2100-03-01T00:00:00.000Z");
+        assert_eq!(alloc::format!("{:.0}", UnixTime(951_827_696_789)), "2000-02-29T12:34:56Z");
+        assert_eq!(UnixTime(u64::MAX).to_string(), "18446744073709551615 ms after 1970");
         for time in (0..5000).map(|step| UnixTime(step * 9_876_543_211)) {
             assert_eq!(time.to_string().parse(), Ok(time));
         }

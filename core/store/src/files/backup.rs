@@ -18,10 +18,9 @@ use alloc::{
     vec,
     vec::Vec,
 };
-use iosdb_core::{ClusterId, Index, NodeId, Revision, service::SnapshotError};
+use iosdb_core::{ClusterId, Index, NodeId, Revision, UnixTime, service::SnapshotError};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The name of this format, in the first line.
 pub const FORMAT: &str = "ios-backup-3";
@@ -121,9 +120,7 @@ impl Encoder {
 
 /// Formats Unix nanoseconds as a UTC timestamp in whole seconds. Every `u64` is in range.
 pub fn utc(unix_ns: u64) -> String {
-    let seconds = (unix_ns / 1_000_000_000).cast_signed();
-    let time = OffsetDateTime::from_unix_timestamp(seconds).expect("u64 nanoseconds end in the year 2554");
-    time.format(&Rfc3339).expect("the year has four digits")
+    format!("{:.0}", UnixTime::from_nanos(unix_ns))
 }
 
 /// Computes the trailer of a backup: padding and checksum.
