@@ -3,28 +3,20 @@
 
 use crate::exit::CommandError;
 use std::{
-    fs::DirBuilder,
-    io::ErrorKind,
-    os::unix::fs::DirBuilderExt,
+    fs::Permissions,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
-/// Creates a new directory in `parent`, named after this process and accessible to this user only.
+/// Creates a new directory in `parent`, named after this process and accessible to this user only. The caller
+/// removes it, because processes or a failed run may still need it.
 pub fn create(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
-    let to_error = |path: &Path, error| CommandError::system(&format!("make {}", path.display()), error);
-    let parent = parent.canonicalize().map_err(|error| to_error(parent, error))?;
-    let pid = std::process::id();
-    let mut path = parent.join(format!("{name}-{pid}"));
-    // An earlier process with the same id may have left its directory behind.
-    for suffix in 1.. {
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                path = parent.join(format!("{name}-{pid}-{suffix}"));
-            }
-            created => return created.map(|()| path.clone()).map_err(|error| to_error(&path, error)),
-        }
-    }
-    unreachable!("one of the names is free")
+    let to_error = |error| CommandError::system(&format!("make a directory in {}", parent.display()), error);
+    let directory = tempfile::Builder::new()
+        .prefix(&format!("{name}-{}-", std::process::id()))
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent.canonicalize().map_err(to_error)?);
+    Ok(directory.map_err(to_error)?.keep())
 }
 
 #[cfg(test)]

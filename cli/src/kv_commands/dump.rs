@@ -9,7 +9,6 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
-    temp_dir,
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Revision, Span};
@@ -287,13 +286,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
         }
         Box::new(file)
     };
-    let directory = temp_dir::create(&std::env::temp_dir(), "ios-import")?;
-    let copy = directory.join("input");
-    let file = File::options().read(true).write(true).create_new(true).open(&copy);
-    // The file is unlinked at once, so that it disappears when this process exits.
-    let removed = std::fs::remove_dir_all(&directory);
-    let mut file = file.map_err(|error| CommandError::system(&format!("make {}", copy.display()), error))?;
-    removed.map_err(|error| CommandError::system(&format!("remove {}", directory.display()), error))?;
+    let mut file = tempfile::tempfile().map_err(|error| CommandError::system("copy the input to $TMPDIR", error))?;
     io::copy(&mut input, &mut file).map_err(read_error)?;
     Ok(file)
 }

@@ -13,7 +13,7 @@ use rustix::{
 };
 use std::{
     fmt,
-    fs::{self, File, Metadata},
+    fs::{self, Metadata},
     io,
     os::{
         fd::{AsFd, OwnedFd},
@@ -50,9 +50,9 @@ impl Owner {
 
     /// Whether files that root creates in `directory` belong to this user anyway, as on NFS with `root_squash`.
     fn owns_new_files(self, directory: &Path) -> bool {
-        let path = directory.join(format!(".ios-owner-{}", std::process::id()));
-        let Ok(file) = File::create_new(&path) else { return false };
-        fs::remove_file(&path).and_then(|()| file.metadata()).is_ok_and(|created| created.uid() == self.user)
+        tempfile::tempfile_in(directory)
+            .and_then(|file| file.metadata())
+            .is_ok_and(|created| created.uid() == self.user)
     }
 
     /// Makes this user the owner of a data directory and of the member's files in it.

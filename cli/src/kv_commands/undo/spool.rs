@@ -1,13 +1,9 @@
 //! Stores the pages of an undo plan: the first pages in memory, the rest in an unlinked temporary file.
 
-use crate::{exit::CommandError, temp_dir};
+use crate::exit::CommandError;
 use bytes::Bytes;
 use iosdb_store::undo::BATCH_BYTES_MAX;
-use std::{
-    fs::{self, File},
-    io::Write,
-    os::unix::fs::FileExt,
-};
+use std::{fs::File, io::Write, os::unix::fs::FileExt};
 
 /// A plan of up to this many bytes stays in memory, so it needs no writable temporary directory.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
@@ -38,11 +34,7 @@ impl Spool {
         let to_error = |error| CommandError::system("save the plan in $TMPDIR", error);
         let file = match &mut self.file {
             Some(file) => file,
-            None => {
-                let directory = temp_dir::create(&std::env::temp_dir(), "ios-undo")?;
-                let file = File::create_new(directory.join("plan"));
-                self.file.insert(fs::remove_dir_all(directory).and(file).map_err(to_error)?)
-            }
+            None => self.file.insert(tempfile::tempfile().map_err(to_error)?),
         };
         self.lengths.push(page.len());
         file.write_all(&page).map_err(to_error)
