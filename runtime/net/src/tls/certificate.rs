@@ -1,44 +1,38 @@
-//! Parses X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their fields, and cannot
-//! read version 1 certificates at all.
+//! What Ios needs to know of X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their
+//! fields, and cannot read version 1 certificates at all.
 
-use der::{
-    Decode, Reader, SliceReader,
-    asn1::{AnyRef, GeneralizedTime, UtcTime},
-};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm},
     server::ParsedCertificate,
 };
 use std::time::Duration;
+use x509_cert::{
+    AlgorithmIdentifier, Version,
+    certificate::{Raw, TbsCertificateInner},
+    crl::TbsCertList,
+    der::{
+        Any, AnyRef, DateTime, Decode, Encode, Tag, Tagged,
+        asn1::BitStringRef,
+        oid::{
+            ObjectIdentifier,
+            db::{rfc4519::COMMON_NAME, rfc5280},
+        },
+    },
+    ext::pkix::{ExtendedKeyUsage, SubjectAltName, name::GeneralName},
+    name::Name,
+};
 
-const SEQUENCE: u8 = 0x30;
-/// The DER tags of the optional fields `version` and `extensions`.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-/// The DER tags of a DNS name and of an IP address in `subjectAltName`.
-const NAME_TAGS: [u8; 2] = [0x82, 0x87];
-/// Encoded object identifiers of extensions.
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
-const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
-/// The encoded object identifier of the common name in a subject.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-/// Encoded object identifiers of extended key usages.
-pub(super) const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
-/// The encoded boolean `true`.
-const TRUE: &[u8] = &[1, 1, 0xff];
+pub(super) const SERVER_AUTH: ObjectIdentifier = rfc5280::ID_KP_SERVER_AUTH;
+pub(super) const CLIENT_AUTH: ObjectIdentifier = rfc5280::ID_KP_CLIENT_AUTH;
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Certificate {
     pub der: Vec<u8>,
     pub is_version_1: bool,
-    serial_number: Vec<u8>,
-    pub issuer: Vec<u8>,
-    pub subject: Vec<u8>,
+    pub serial: Serial,
+    pub issuer: Name,
+    pub subject: Name,
     /// The first and the last second of the validity period, as Unix times.
     pub not_before: u64,
     pub not_after: u64,
@@ -50,16 +44,16 @@ pub(super) struct Certificate {
     signed_part: Vec<u8>,
     signature_algorithm: Vec<u8>,
     signature: Vec<u8>,
-    /// The certificate's DNS names and IP addresses, encoded.
-    pub names: Vec<Vec<u8>>,
+    /// The certificate's DNS names and IP addresses.
+    pub names: Vec<GeneralName>,
     pub is_ca: bool,
     pub has_name_constraints: bool,
     /// The extended key usages. `None` allows all usages.
-    usages: Option<Vec<Vec<u8>>>,
+    usages: Option<Vec<ObjectIdentifier>>,
 }
 
 /// Identifies a certificate in a revocation list.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Serial {
     /// The serial number, big-endian.
     number: Vec<u8>,
@@ -70,138 +64,100 @@ pub(super) struct Serial {
 /// The certificates that a revocation list revokes; `None` if the list is malformed. The list's signature and dates are
 /// not checked: the list comes from the operator and is trusted, and an outdated list is safer than none.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
-    let [signed_part, _, _] = fields(list)?[..] else { return None };
-    let signed_fields = elements(signed_part.content)?;
-    let has_version = signed_fields.first()?.encoded[0] != SEQUENCE;
-    let [_algorithm, issuer, this_update, ref rest @ ..] = signed_fields[usize::from(has_version)..] else {
-        return None;
-    };
-    unix_seconds(this_update)?;
-    let entries = rest.iter().find(|field| field.encoded[0] == SEQUENCE).map_or(&[][..], |field| field.content);
-    let serial = |entry: Element<'_>| {
-        Some(Serial { number: elements(entry.content)?.first()?.content.to_vec(), issuer: issuer.content.to_vec() })
-    };
-    elements(entries)?.into_iter().map(serial).collect()
-}
-
-/// One DER-encoded value.
-#[derive(Clone, Copy)]
-struct Element<'a> {
-    /// The whole encoded element, including its tag and length.
-    encoded: &'a [u8],
-    content: &'a [u8],
-}
-
-/// Splits `bytes` into consecutive DER values.
-fn elements(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
-    let (mut reader, mut all) = (SliceReader::new(bytes).ok()?, Vec::new());
-    while !reader.is_finished() {
-        let encoded = reader.tlv_bytes().ok()?;
-        all.push(Element { encoded, content: AnyRef::from_der(encoded).ok()?.value() });
+    let [signed_part, _, _] = Vec::<AnyRef<'_>>::from_der(list).ok()?[..] else { return None };
+    let mut fields: Vec<AnyRef<'_>> = signed_part.decode_as().ok()?;
+    // `x509_cert` requires the version, which a list of version 1 omits. `openssl ca -gencrl` writes such lists.
+    if fields.first()?.tag() != Tag::Integer {
+        fields.insert(0, AnyRef::new(Tag::Integer, &[Version::V1 as u8]).ok()?);
     }
-    Some(all)
+    let list = TbsCertList::<Raw>::from_der(&fields.to_der().ok()?).ok()?;
+    let issuer = list.issuer.to_der().ok()?;
+    let numbers = list.revoked_certificates.iter().flatten().map(|entry| entry.serial_number.as_bytes().to_vec());
+    Some(numbers.map(|number| Serial { number, issuer: issuer.clone() }).collect())
 }
 
-/// The fields of the single constructed value in `bytes`.
-fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
-    elements(AnyRef::from_der(bytes).ok()?.value())
-}
-
-/// The content of a DER bit string. `None` if its length is not a whole number of bytes.
-fn bit_string_bytes(element: Element<'_>) -> Option<Vec<u8>> {
-    element.content.strip_prefix(&[0]).map(<[u8]>::to_vec)
-}
-
-fn unix_seconds(time: Element<'_>) -> Option<u64> {
-    let utc = UtcTime::from_der(time.encoded).map(|time| time.to_unix_duration());
-    let generalized = |_| GeneralizedTime::from_der(time.encoded).map(|time| time.to_unix_duration());
-    Some(utc.or_else(generalized).ok()?.as_secs())
+/// An algorithm as `rustls` identifies it: encoded, but without tag and length.
+fn algorithm_id(algorithm: &AlgorithmIdentifier) -> Option<Vec<u8>> {
+    Some(Any::encode_from(algorithm).ok()?.value().to_vec())
 }
 
 /// Formats a Unix time as a date and time in UTC.
 pub(super) fn date(seconds: u64) -> String {
-    der::DateTime::from_unix_duration(Duration::from_secs(seconds)).map_or(seconds.to_string(), |date| date.to_string())
+    DateTime::from_unix_duration(Duration::from_secs(seconds)).map_or(seconds.to_string(), |date| date.to_string())
 }
 
 impl Certificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
-        let [signed_part, signature_algorithm, signature] = fields(der)?[..] else { return None };
-        let signed_fields = elements(signed_part.content)?;
-        let is_version_1 = signed_fields.first()?.encoded[0] != VERSION;
-        let [serial_number, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
-            signed_fields[usize::from(!is_version_1)..]
-        else {
-            return None;
-        };
-        let [not_before, not_after] = elements(validity.content)?[..] else { return None };
-        let [key_algorithm, key] = elements(key_info.content)?[..] else { return None };
-        if algorithm.encoded != signature_algorithm.encoded || (is_version_1 && !rest.is_empty()) {
+        // The signature covers the original bytes. Encoding the decoded fields again might give other ones.
+        let [signed_part, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };
+        let fields: TbsCertificateInner<Raw> = signed_part.decode_as().ok()?;
+        let (is_version_1, key_info) = (fields.version() == Version::V1, fields.subject_public_key_info());
+        if *fields.signature() != algorithm.decode_as::<AlgorithmIdentifier>().ok()?
+            || (is_version_1 && fields.extensions().is_some())
+        {
             return None;
         }
         let mut certificate = Self {
             der: der.to_vec(),
             is_version_1,
-            serial_number: serial_number.content.to_vec(),
-            issuer: issuer.content.to_vec(),
-            subject: subject.content.to_vec(),
-            not_before: unix_seconds(not_before)?,
-            not_after: unix_seconds(not_after)?,
-            key_info: key_info.encoded.to_vec(),
-            key_algorithm: key_algorithm.content.to_vec(),
-            key: bit_string_bytes(key)?,
-            signed_part: signed_part.encoded.to_vec(),
-            signature_algorithm: algorithm.content.to_vec(),
-            signature: bit_string_bytes(signature)?,
+            serial: Serial {
+                number: fields.serial_number().as_bytes().to_vec(),
+                issuer: fields.issuer().to_der().ok()?,
+            },
+            issuer: fields.issuer().clone(),
+            subject: fields.subject().clone(),
+            not_before: fields.validity().not_before.to_unix_duration().as_secs(),
+            not_after: fields.validity().not_after.to_unix_duration().as_secs(),
+            key_info: key_info.to_der().ok()?,
+            key_algorithm: algorithm_id(&key_info.algorithm)?,
+            key: key_info.subject_public_key.as_bytes()?.to_vec(),
+            signed_part: signed_part.to_der().ok()?,
+            signature_algorithm: algorithm_id(fields.signature())?,
+            signature: signature.decode_as::<BitStringRef<'_>>().ok()?.as_bytes()?.to_vec(),
             ..Self::default()
         };
-        if let Some(extensions) = rest.iter().find(|field| field.encoded[0] == EXTENSIONS) {
-            for extension in fields(extensions.content)? {
-                let [id, .., value] = elements(extension.content)?[..] else { return None };
-                certificate.read_extension(id.content, value.content)?;
-            }
+        for extension in fields.extensions().into_iter().flatten() {
+            certificate.read_extension(extension.extn_id, extension.extn_value.as_bytes()).ok()?;
         }
         Some(certificate)
     }
 
-    fn read_extension(&mut self, id: &[u8], value: &[u8]) -> Option<()> {
+    fn read_extension(&mut self, id: ObjectIdentifier, value: &[u8]) -> x509_cert::der::Result<()> {
         match id {
-            SUBJECT_ALT_NAME => {
-                let names = fields(value)?.into_iter().filter(|name| NAME_TAGS.contains(&name.encoded[0]));
-                self.names = names.map(|name| name.encoded.to_vec()).collect();
+            rfc5280::ID_CE_SUBJECT_ALT_NAME => {
+                self.names = SubjectAltName::from_der(value)?.0;
+                self.names.retain(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)));
             }
-            BASIC_CONSTRAINTS => self.is_ca = fields(value)?.first().is_some_and(|flag| flag.encoded == TRUE),
-            NAME_CONSTRAINTS => self.has_name_constraints = true,
-            EXTENDED_KEY_USAGE => self.usages = Some(fields(value)?.iter().map(|id| id.content.to_vec()).collect()),
+            // The type `BasicConstraints` would refuse an authority whose path length exceeds 255.
+            rfc5280::ID_CE_BASIC_CONSTRAINTS => {
+                self.is_ca = Vec::<AnyRef<'_>>::from_der(value)?
+                    .first()
+                    .is_some_and(|flag| flag.decode_as::<bool>() == Ok(true));
+            }
+            rfc5280::ID_CE_NAME_CONSTRAINTS => self.has_name_constraints = true,
+            rfc5280::ID_CE_EXT_KEY_USAGE => self.usages = Some(ExtendedKeyUsage::from_der(value)?.0),
             _ => {}
         }
-        Some(())
+        Ok(())
     }
 
     /// Whether the certificate's extended key usage includes `usage`.
-    pub fn allows(&self, usage: &[u8]) -> bool {
-        self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
+    pub fn allows(&self, usage: ObjectIdentifier) -> bool {
+        self.usages
+            .as_ref()
+            .is_none_or(|usages| usages.contains(&usage) || usages.contains(&rfc5280::ANY_EXTENDED_KEY_USAGE))
     }
 
     /// The common name of the certificate's subject. If there are several, the last one is used, as in etcd.
     pub fn common_name(&self) -> Option<String> {
-        let mut name = None;
-        for set in elements(&self.subject)? {
-            for attribute in elements(set.content)? {
-                let [id, value] = elements(attribute.content)?[..] else { return None };
-                name = if id.content == COMMON_NAME { Some(value.content) } else { name };
-            }
-        }
-        String::from_utf8(name?.to_vec()).ok()
+        let name = self.subject.iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
+        String::from_utf8(name.value.value().to_vec()).ok()
     }
 
     /// Whether the certificate is valid for a host name or an IP address.
     pub fn covers(der: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
         ParsedCertificate::try_from(der).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
-    }
-
-    pub fn serial(&self) -> Serial {
-        Serial { number: self.serial_number.clone(), issuer: self.issuer.clone() }
     }
 
     pub fn is_self_issued(&self) -> bool {
@@ -232,5 +188,64 @@ impl Certificate {
     pub fn is_signed_by(&self, issuer: &Self, algorithms: &[&'static dyn SignatureVerificationAlgorithm]) -> bool {
         let matching = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
         self.issuer == issuer.subject && issuer.has_signed(&self.signed_part, &self.signature, matching.copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject};
+
+    /// Made by OpenSSL: two common names, a serial number of 24 bytes, and a path length of 1000.
+    const AUTHORITY: &[u8] = b"-----BEGIN CERTIFICATE-----
+MIIBEzCBxqADAgECAhgBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgwBQYDK2VwMB0x
+DjAMBgNVBAMMBWZpcnN0MQswCQYDVQQDDAJjYTAeFw0yNjEyMzExNjM5MjVaFw0y
+NzAxMzAxNjM5MjVaMB0xDjAMBgNVBAMMBWZpcnN0MQswCQYDVQQDDAJjYTAqMAUG
+AytlcAMhAEtBx/MpAlEQvoX2t9dJ/gO/ZlRd2cLFOGCfGhtLKpOOoxQwEjAQBgNV
+HRMECTAHAQH/AgID6DAFBgMrZXADQQC7sNRuQLHZJELAEL9C6OR4VoLlHxc2GGHP
+1TuH1GZVXO6g4C9EGuOUNq/3gkvqTrrxOMiCetZD5qfIa+M7aQEC
+-----END CERTIFICATE-----
+";
+    const VERSION_1: &[u8] = b"-----BEGIN CERTIFICATE-----
+MIHSMIGFAgECMAUGAytlcDAdMQ4wDAYDVQQDDAVmaXJzdDELMAkGA1UEAwwCY2Ew
+HhcNMjYxMjMxMTYzOTI1WhcNMjcwMTMwMTYzOTI1WjAOMQwwCgYDVQQDDANvbGQw
+KjAFBgMrZXADIQBLQcfzKQJREL6F9rfXSf4Dv2ZUXdnCxThgnxobSyqTjjAFBgMr
+ZXADQQCb0thkN7aZdDWgoQ/2N13X4jcOkAFl/Qck+0k3CdQmaqnCw9HxiqYOx734
+2hdX7Box6lQOohawUZhUbkQL498F
+-----END CERTIFICATE-----
+";
+    /// Revokes the authority.
+    const LIST_OF_VERSION_1: &[u8] = b"-----BEGIN X509 CRL-----
+MIG9MHEwBQYDK2VwMB0xDjAMBgNVBAMMBWZpcnN0MQswCQYDVQQDDAJjYRcNMjYx
+MjMxMTYzOTI1WhcNMjcwMTAxMTYzOTI1WjArMCkCGAECAwQFBgcICQoLDA0ODxAR
+EhMUFRYXGBcNMjYxMjMxMTYzOTI1WjAFBgMrZXADQQBZNvFin2ln1W/k5rkR2TzI
+hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
+-----END X509 CRL-----
+";
+
+    #[test]
+    fn old_and_unusual_certificates_and_lists_are_read() {
+        let [authority, old] = [AUTHORITY, VERSION_1]
+            .map(|pem| Certificate::parse(&CertificateDer::from_pem_slice(pem).unwrap()).unwrap());
+        assert!(authority.is_ca && !authority.is_version_1 && old.is_version_1);
+        assert_eq!(authority.common_name().unwrap(), "ca");
+        assert!(old.is_signed_by(&authority, super::super::provider().signature_verification_algorithms.all));
+        let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
+        assert_eq!(revoked_serials(&list), Some(vec![authority.serial]));
+    }
+
+    #[test]
+    fn damaged_certificate_is_refused_or_lacks_a_valid_signature() {
+        let der = CertificateDer::from_pem_slice(AUTHORITY).unwrap();
+        let (authority, provider) = (Certificate::parse(&der).unwrap(), super::super::provider());
+        for position in 0..der.len() {
+            let mut damaged = der.to_vec();
+            damaged[position] ^= 1 << (position % 8);
+            let parsed = Certificate::parse(&damaged.into());
+            assert!(
+                !parsed.is_some_and(|it| it.is_signed_by(&authority, provider.signature_verification_algorithms.all)),
+                "{position}"
+            );
+        }
     }
 }

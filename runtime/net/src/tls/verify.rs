@@ -24,6 +24,7 @@ use rustls::{
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc};
+use x509_cert::der::oid::ObjectIdentifier;
 
 /// Verifies client certificates. It wraps the standard verifier of `rustls`, and keeps a list of the trusted
 /// certificates for this module's own checks.
@@ -65,7 +66,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 }
 
 /// Checks the validity period and the extended key usage. Neither depends on the issuer.
-fn check_dates_and_usage(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
+fn check_dates_and_usage(certificate: &Certificate, usage: ObjectIdentifier, now: UnixTime) -> Result<(), Error> {
     if let Some(why) = certificate.validity_error(now.as_secs()) {
         return refuse(why);
     }
@@ -97,7 +98,7 @@ impl ClientVerifier {
     fn check_revocation(&self, chain: &[&CertificateDer<'_>]) -> Result<(), Error> {
         // An intermediate certificate that cannot be parsed might be a revoked one, so it is refused too.
         for der in chain.iter().filter(|_| !self.revoked.is_empty()) {
-            if self.revoked.contains(&parse(der)?.serial()) {
+            if self.revoked.contains(&parse(der)?.serial) {
                 return refuse("or one of its issuers is revoked");
             }
         }
