@@ -11,6 +11,7 @@ use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::Persistence;
 use serde_json::{Value, json};
 use std::{
+    collections::BTreeSet,
     fs::File,
     io::Write,
     net::{IpAddr, Ipv6Addr, SocketAddr},
@@ -136,7 +137,7 @@ fn show(global: &Global, path: Option<&PathBuf>, with_origins: bool) -> Result<E
     data(to_text(&name, &settings, with_origins).as_bytes()).map(|()| Exit::Ok)
 }
 
-/// Formats settings as an `ios.toml`. If `with_origins` is set, a comment on each line shows the origin of the value.
+/// Formats settings as an `ios.toml`. Comments mark advanced settings, and with `with_origins` each value's origin.
 fn to_text(file_name: &str, settings: &[ResolvedSetting], with_origins: bool) -> String {
     let mut text = String::new();
     let mut current_table = None;
@@ -152,9 +153,12 @@ fn to_text(file_name: &str, settings: &[ResolvedSetting], with_origins: bool) ->
             current_table = Some((resolved.section, resolved.table_line));
         }
         let setting = format!("{} = {}", resolved.key, resolved.value);
-        text += &match with_origins {
-            true => format!("{setting:<40} # {}\n", origin_text(file_name, &resolved.origin)),
-            false => format!("{setting}\n"),
+        let origin = origin_text(file_name, &resolved.origin);
+        text += &match (resolved.is_advanced, with_origins) {
+            (true, true) => format!("{setting:<40} # advanced; {origin}\n"),
+            (true, false) => format!("{setting:<40} # advanced\n"),
+            (false, true) => format!("{setting:<40} # {origin}\n"),
+            (false, false) => format!("{setting}\n"),
         };
     }
     text
@@ -171,17 +175,29 @@ fn origin_text(file_name: &str, origin: &Origin) -> String {
 fn to_json(file_name: &str, setting: &ResolvedSetting) -> Value {
     let value = super::to_json(&setting.value);
     let origin = origin_text(file_name, &setting.origin);
-    json!({ "section": setting.section, "key": setting.key, "value": value, "origin": origin })
+    let ResolvedSetting { section, key, is_advanced, .. } = setting;
+    json!({ "section": section, "key": key, "value": value, "origin": origin, "advanced": is_advanced })
+}
+
+/// The advanced settings that the file or a variable sets.
+fn advanced_keys(settings: &[ResolvedSetting]) -> Vec<&'static str> {
+    let set = settings.iter().filter(|it| it.is_advanced && it.origin != Origin::Default);
+    set.map(|it| it.key).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> {
-    let (name, file, _) = load(global, path)?;
+    let (name, file, settings) = load(global, path)?;
     let draft = file.configuration.draft();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
     let warnings = warnings(&file);
+    let advanced = advanced_keys(&settings);
     if global.output == Some(Format::Json) {
-        return line(json!({ "file": name, "members": file.members.len(), "warnings": warnings })).map(|()| Exit::Ok);
+        let report = json!({ "file": name, "members": file.members.len(), "warnings": warnings, "advanced": advanced });
+        return line(report).map(|()| Exit::Ok);
+    }
+    if !advanced.is_empty() {
+        notice(format_args!("{name}: advanced settings, which a minor version may change: {}", advanced.join(", ")));
     }
     for warning in warnings {
         notice(format_args!("{name}: {warning}"));
@@ -240,10 +256,10 @@ impl Example {
     fn text(&self) -> Result<String, CommandError> {
         let hosts = self.hosts()?;
         let nodes = hosts.len();
-        let (quorum, thrifty, delegate, participant) = match self.preset {
-            Preset::Simple => ("majority".to_owned(), "off", "none", "redirect"),
-            Preset::Delegated => ("majority".to_owned(), "off", "forwarder", "forward"),
-            Preset::Fpaxos => (format!("fixed:{}", 2.min(nodes)), "on", "none", "redirect"),
+        let (quorum, advanced): (_, &[&str]) = match self.preset {
+            Preset::Simple => ("majority".to_owned(), &[]),
+            Preset::Delegated => ("majority".to_owned(), &["delegate = \"forwarder\"", "participant = \"forward\""]),
+            Preset::Fpaxos => (format!("fixed:{}", 2.min(nodes)), &["thrifty = \"on\""]),
         };
         let mut text = format!(
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
@@ -251,11 +267,9 @@ impl Example {
              [cluster]                       # the same for all members; later changed with `ios cluster set`\n\
              quorum = \"{quorum}\"             # `ios quorum {quorum} -n {nodes}` prints which failures it survives\n\
              \n\
-             [node]                          # settings of each member\n\
-             thrifty = \"{thrifty}\"\n\
-             delegate = \"{delegate}\"\n\
-             participant = \"{participant}\"\n"
+             [node]                          # settings of each member\n"
         );
+        text.extend(advanced.iter().map(|setting| format!("{setting:<31} # advanced\n")));
         for (id, host) in hosts.iter().enumerate() {
             let port_offset = hosts[..id].iter().filter(|other| *other == host).count() as u16;
             let (peer, client) = (PEER_PORT + port_offset, CLIENT_PORT + port_offset);
@@ -308,12 +322,22 @@ mod tests {
             assert_eq!(ClusterFile::parse("shown", &to_text("x.toml", &settings, with_origins)).unwrap(), file);
         }
         let line = |key: &str| shown.lines().find(|line| line.starts_with(key)).unwrap();
-        assert!(line("max_batch ").ends_with("= 7                            # IOS_NODE_MAX_BATCH"), "{shown}");
         assert!(
-            line("quorum").ends_with("# IOS_CLUSTER_QUORUM") && line("delegate").ends_with("# x.toml:8"),
+            line("max_batch ").ends_with("= 7                            # advanced; IOS_NODE_MAX_BATCH"),
             "{shown}"
         );
-        assert!(line("window").ends_with("# default"), "{shown}");
+        assert!(
+            line("quorum").ends_with("# IOS_CLUSTER_QUORUM") && line("delegate").ends_with("# advanced; x.toml:7"),
+            "{shown}"
+        );
+        assert!(line("heartbeat").ends_with("# default"), "{shown}");
+        assert_eq!(advanced_keys(&settings), ["delegate", "max_batch", "participant", "persistence"]);
+    }
+
+    #[test]
+    fn default_example_sets_only_promised_settings() {
+        let (_, settings) = ClusterFile::parse_with("x.toml", &text(3, Preset::Simple), &[]).unwrap();
+        assert!(advanced_keys(&settings).is_empty());
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub struct ResolvedSetting {
     /// The value as TOML.
     pub value: String,
     pub origin: Origin,
+    /// Whether a minor version may change or remove the setting.
+    pub is_advanced: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,6 +137,7 @@ impl<'t> Document<'t> {
                 key,
                 value,
                 origin,
+                is_advanced: setting.is_advanced,
             }));
         }
         Ok(())

@@ -26,6 +26,8 @@ pub(super) struct Draft {
 pub(super) struct Setting {
     pub section: &'static str,
     pub key: &'static str,
+    /// Whether a minor version may change or remove the setting. All others are promised for the whole of 1.x.
+    pub is_advanced: bool,
     #[cfg(test)]
     pub description: &'static str,
     /// The valid values, for the sentence "... must be {expected}".
@@ -39,16 +41,17 @@ pub(super) struct Setting {
     pub change: Option<fn(&Draft) -> Change>,
 }
 
-/// Each row is a doc comment followed by `key: type => field of Draft;`. If a row ends in `, Change::X;`, its setting
-/// can also be changed with `ios cluster set`.
+/// Each row is a doc comment followed by `promised` or `advanced`, and `key: type => field of Draft;`. If a row ends in
+/// `, Change::X;`, its setting can also be changed with `ios cluster set`.
 macro_rules! settings {
     ($(
         [$section:literal]
-        $($(#[doc = $doc:literal])+ $key:ident: $type:expr => $($field:ident).+ $(, $change:path)?;)+
+        $($(#[doc = $doc:literal])+ $tier:ident $key:ident: $type:expr => $($field:ident).+ $(, $change:path)?;)+
     )+) => {
         pub(super) static SETTINGS: &[Setting] = &[$($(Setting {
             section: $section,
             key: stringify!($key),
+            is_advanced: settings!(@is_advanced $tier),
             #[cfg(test)]
             description: concat!($($doc),+),
             expected: |draft| ValueType::expected(&$type, &draft.$($field).+),
@@ -57,6 +60,8 @@ macro_rules! settings {
             change: settings!(@change $($field).+ $(, $change)?),
         },)+)+];
     };
+    (@is_advanced promised) => { false };
+    (@is_advanced advanced) => { true };
     (@change $($field:ident).+) => { None };
     (@change $($field:ident).+, $change:path) => { Some(|draft| $change(Clone::clone(&draft.$($field).+))) };
 }
@@ -64,199 +69,202 @@ macro_rules! settings {
 settings! {
     ["cluster"]
     /// The quorum system for both phases.
-    quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
+    promised quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
     /// How many log indexes may be in flight: index i is proposed only when all up to i - `window` are committed.
-    window: number() => cluster.window, Change::Window;
+    advanced window: number() => cluster.window, Change::Window;
     /// Leader leases: for a bounded time, the leader serves reads without asking a quorum. This relies on clocks.
-    lease: values::lease() => cluster.lease, Change::Lease;
+    promised lease: values::lease() => cluster.lease, Change::Lease;
     /// A client session expires after this much log time without a request. In a running cluster it can only grow.
-    session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
+    advanced session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
     /// A hard limit on the size of the history: above this many bytes, the store discards its oldest revisions. By
     /// default, `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
-    history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
+    advanced history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
     /// Guarantees that no index ever carries two different client batches. To ensure this, a new leader first proposes
     /// a full window of no-ops.
-    index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
+    advanced index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
     /// An `Accept` carries no commit index. Instead, an `Accept` of index i implies that everything up to i - `window`
     /// is committed.
-    implicit_commit: boolean() => cluster.implicit_commit, Change::ImplicitCommit;
+    advanced implicit_commit: boolean() => cluster.implicit_commit, Change::ImplicitCommit;
 
     ["member"]
     /// The number of the member. It never changes.
-    id: values::member_id() => member.id;
+    promised id: values::member_id() => member.id;
     /// The address for other members.
-    peer: values::address() => member.peer;
+    promised peer: values::address() => member.peer;
     /// The address for clients: the native protocol, gRPC and HTTP.
-    client: values::address() => member.client;
+    promised client: values::address() => member.client;
     /// An additional address with the same protocols as `client`.
-    http: values::address().optional() => member.http;
+    advanced http: values::address().optional() => member.http;
     /// An additional address with the same protocols as `client`. It is advertised to etcd clients.
-    etcd: values::address().optional() => member.etcd;
+    advanced etcd: values::address().optional() => member.etcd;
     /// An address that serves only health checks and metrics, without TLS.
-    metrics: values::address().optional() => member.metrics;
+    promised metrics: values::address().optional() => member.metrics;
     /// Where the member listens for other members, if not at `peer`.
-    listen_peer: values::address().optional() => member.listen.peer;
+    promised listen_peer: values::address().optional() => member.listen.peer;
     /// Where the member listens for clients, if not at `client`.
-    listen_client: values::address().optional() => member.listen.client;
+    promised listen_client: values::address().optional() => member.listen.client;
     /// Where the member listens for HTTP, if not at `http`.
-    listen_http: values::address().optional() => member.listen.http;
+    advanced listen_http: values::address().optional() => member.listen.http;
     /// Where the member listens for etcd clients, if not at `etcd`.
-    listen_etcd: values::address().optional() => member.listen.etcd;
+    advanced listen_etcd: values::address().optional() => member.listen.etcd;
     /// Where the member listens for health checks and metrics, if not at `metrics`.
-    listen_metrics: values::address().optional() => member.listen.metrics;
+    promised listen_metrics: values::address().optional() => member.listen.metrics;
 
     ["node"]
     /// With "auto", a member whose data directory is empty joins the running cluster and replaces its old disk as a
     /// voter; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks
     /// like a lost disk, and the intact old disk would lose its vote permanently.
-    replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
+    promised replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
     /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
-    replace_after: duration() => file.replace_after;
+    promised replace_after: duration() => file.replace_after;
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
     /// changes nothing in what Ios serves.
-    etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
+    promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
     /// The memory budget of this member. It determines the storage quota, and the memory limits for the history, the
     /// log, clients and watches. The default is half of the memory of the container or the machine.
-    memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
+    promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
-    history_time: duration() => file.history_time;
+    promised history_time: duration() => file.history_time;
     /// The number of worker threads for client connections: sockets, TLS, HTTP/2 and protobuf. Each has an equal share
     /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
     /// processor time in total.
-    threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
+    promised threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
     /// The limit of client connections, for all protocols and addresses together. The default is one for each 128 KiB
     /// of `memory`, and at most 16384.
-    clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000").optional() => file.clients_max;
+    promised clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000").optional()
+        => file.clients_max;
     /// The memory budget of all client connections together, for incomplete requests and unsent responses. The
     /// default is a quarter of `memory`, and at most 1 GiB.
-    clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
+    promised clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
-    clients_idle: duration() => file.limits.idle;
+    advanced clients_idle: duration() => file.limits.idle;
     /// The maximum number of etcd calls in progress per worker thread (see `threads`). A stream of watches or
     /// keep-alives is one call.
-    calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
+    advanced calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
     /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may be 512 KiB
     /// larger than this. Set this limit on all members.
-    max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
+    promised max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
         => file.limits.request_bytes;
     /// The maximum number of compares in an etcd transaction, and of operations in each branch, like etcd's
     /// `--max-txn-ops`.
-    max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
+    promised max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000")
+        => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
     /// Deletions, leases and reads still work. The default is almost half of `memory`.
-    max_state_bytes: size().optional() => file.max_state_bytes;
+    promised max_state_bytes: size().optional() => file.max_state_bytes;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
-    explicit_commit: boolean() => file.options.explicit_commit;
+    advanced explicit_commit: boolean() => file.options.explicit_commit;
     /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
-    thrifty: choice(&[("on", true), ("off", false)]) => file.options.thrifty;
+    advanced thrifty: choice(&[("on", true), ("off", false)]) => file.options.thrifty;
     /// Which members run phase 2 for this member while it leads.
-    delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
+    advanced delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
         => file.options.delegate;
     /// What a follower does with writes and leader reads. Requests from inside its own process, such as those over
     /// HTTP, are always forwarded.
-    participant: parsed("\"redirect\" or \"forward\"") => file.options.participant;
+    advanced participant: parsed("\"redirect\" or \"forward\"") => file.options.participant;
     /// Whether this member serves quorum reads, which involve no leader.
-    participant_read: boolean() => file.options.participant_read;
+    advanced participant_read: boolean() => file.options.participant_read;
     /// The maximum number of requests in one batch.
-    max_batch: number() => file.options.max_batch;
+    advanced max_batch: number() => file.options.max_batch;
     /// The maximum payload of one batch. A larger request gets a batch of its own.
-    max_batch_bytes: size() => file.options.max_batch_bytes;
+    advanced max_batch_bytes: size() => file.options.max_batch_bytes;
     /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: the
     /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if there
     /// are many concurrent writes.
-    batch_interval: duration() => file.options.batch_interval;
+    advanced batch_interval: duration() => file.options.batch_interval;
     /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
-    queue_max: number() => file.options.queue_max;
+    advanced queue_max: number() => file.options.queue_max;
     /// The maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads
     /// that are ready to be answered. A read waits until it is confirmed and enough of the log is applied.
-    reads_max: number() => file.options.reads_max;
+    advanced reads_max: number() => file.options.reads_max;
     /// Requests that take at least this long are logged, with the time spent in each phase. Zero turns this logging
     /// off.
-    slow_request: duration() => file.options.slow_request;
+    advanced slow_request: duration() => file.options.slow_request;
     /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
-    snapshot_interval: number() => file.options.snapshot_interval;
+    advanced snapshot_interval: number() => file.options.snapshot_interval;
     /// A snapshot is also taken when the log has grown by this many bytes since the last snapshot, and by at least that
     /// snapshot's size. If the state exceeds 32 MiB, the log must also have grown by the state's size. So restart time
     /// and log size stay proportional to the state, and the cost of snapshots stays proportional to the writes. A
     /// compaction triggers a snapshot too, if the discarded history is at least this size and at least half the size of
     /// the remaining state. Zero turns both rules off.
-    snapshot_growth: size() => file.options.snapshot_growth;
+    advanced snapshot_growth: size() => file.options.snapshot_growth;
     /// The maximum number of batches in the log. At half of this limit, a snapshot is taken. At the limit, the leader
     /// refuses writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written
     /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces the one being sent, and the transfer
     /// starts again.
-    length: number() => file.options.length;
+    advanced length: number() => file.options.length;
     /// Like `length`, but in bytes. It bounds disk space and restart time. A limit below four times the size of the
     /// state causes extra snapshots.
-    length_bytes: size() => file.options.length_bytes;
+    advanced length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
-    snapshot_block: size() => file.options.snapshot_block;
+    advanced snapshot_block: size() => file.options.snapshot_block;
 
     ["tls"]
     /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by those of
     /// intermediate authorities, as PEM. In all paths of this table, `{id}` stands for the member's id, and a relative
     /// path begins in the directory of this file.
-    certificate: path().optional() => file.tls.certificate;
+    promised certificate: path().optional() => file.tls.certificate;
     /// The private key of `certificate`, as PEM.
-    key: path().optional() => file.tls.key;
+    promised key: path().optional() => file.tls.key;
     /// Certificate authorities, as PEM. A client that uses TLS then needs a certificate from one of them.
-    client_ca: path().optional() => file.tls.client_ca;
+    promised client_ca: path().optional() => file.tls.client_ca;
     /// With "require", the default, clients must use TLS. With "accept" or "prefer", the member also serves any client
     /// without TLS. With "accept", the member list that etcd clients receive still has `http://` URLs.
-    clients: values::tls_mode().optional() => file.tls.clients;
+    promised clients: values::tls_mode().optional() => file.tls.clients;
     /// The certificate that this member presents to other members, as PEM. It must be valid for the host of its `peer`
     /// address, as a server and as a client.
-    peer_certificate: path().optional() => file.tls.peer_certificate;
+    promised peer_certificate: path().optional() => file.tls.peer_certificate;
     /// The private key of `peer_certificate`, as PEM.
-    peer_key: path().optional() => file.tls.peer_key;
+    promised peer_key: path().optional() => file.tls.peer_key;
     /// The certificate authorities of the members, as PEM.
-    peer_ca: path().optional() => file.tls.peer_ca;
+    promised peer_ca: path().optional() => file.tls.peer_ca;
     /// The common names that the certificate of a member may have. Required if `peer_ca` and `client_ca` share an
     /// authority. A certificate with one of these names does not authenticate a user.
-    peer_names: values::names().optional() => file.tls.peer_names;
+    promised peer_names: values::names().optional() => file.tls.peer_names;
     /// With "require", the default, other members must use TLS. With "accept" or "prefer", the `peer` address also
     /// serves anyone without TLS. With "accept", this member still connects without TLS.
-    peers: values::tls_mode().optional() => file.tls.peers;
+    promised peers: values::tls_mode().optional() => file.tls.peers;
     /// A file with an id and a host on each line. These members may join although the cluster does not list them.
-    admitted: path().optional() => file.tls.admitted;
+    promised admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
-    revoked: path().optional() => file.tls.revoked;
+    promised revoked: path().optional() => file.tls.revoked;
     /// Allows the member to listen beyond loopback and to accept passwords at addresses that do not require TLS. Anyone
     /// in the network can then read the traffic. If a `peer` address does not require TLS, anyone can also read and
     /// write all data.
-    insecure: boolean() => file.tls.insecure;
+    promised insecure: boolean() => file.tls.insecure;
 
     ["timing"]
     /// The interval between the heartbeats of a leader.
-    heartbeat: duration() => file.options.heartbeat;
+    promised heartbeat: duration() => file.options.heartbeat;
     /// How long a follower waits for a silent leader before it starts an election. A random jitter of up to the same
     /// length is added. If the connection to the leader broke, it waits only for a quarter of this or two heartbeats,
     /// whichever is longer.
-    election_timeout: duration() => file.options.election_timeout;
+    promised election_timeout: duration() => file.options.election_timeout;
 
     ["journal"]
     /// How log records are synced to the disk.
-    persistence: values::sync_mode() => file.persistence;
+    advanced persistence: values::sync_mode() => file.persistence;
     /// The size of a segment file, including header and id table.
-    segment_bytes: size() => file.options.journal.segment_bytes;
+    advanced segment_bytes: size() => file.options.journal.segment_bytes;
     /// The maximum number of records in one segment. Each record needs a slot in the segment's id table, which holds a
     /// second copy of the record's header.
-    segment_records: number() => file.options.journal.segment_records;
+    advanced segment_records: number() => file.options.journal.segment_records;
     /// When a record is acknowledged: after the sync of its data ("lazy"), or after a second sync of its slot in the
     /// id table ("eager"). With "eager", recovery can locate corruption in the newest records too.
-    seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
+    advanced seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
     /// How long the journal must be idle before it writes the pending slots of the id table in a separate write. Under
     /// continuous load, the slots wait four times as long, and are then written with the next group commit.
-    seal_idle: duration() => file.options.journal.seal_idle;
+    advanced seal_idle: duration() => file.options.journal.seal_idle;
 
     ["unsafe"]
     /// Records are written without a sync, so acknowledged writes do not survive a power loss.
-    persistence: choice(&[("none", Persistence::None)]) => file.persistence;
+    advanced persistence: choice(&[("none", Persistence::None)]) => file.persistence;
     /// Nothing is written to the disk. A member that stops must never return, because it would break its promises.
-    forget: switch(iosdb_core::Persistence::Durable, iosdb_core::Persistence::None) => file.options.journal.persistence;
+    advanced forget: switch(iosdb_core::Persistence::Durable, iosdb_core::Persistence::None)
+        => file.options.journal.persistence;
 }
 
 /// The names of the sections, in the order of the table.

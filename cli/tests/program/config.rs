@@ -47,9 +47,9 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
         &[("IOS_ENDPOINTS", ""), ("IOS_OUTPUT", "")],
     )))
     .unwrap();
-    assert_eq!(checked, serde_json::json!({"file": file, "members": 1, "warnings": []}));
+    assert_eq!(checked, serde_json::json!({"file": file, "members": 1, "warnings": [], "advanced": []}));
     let shown = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_PERSISTENCE", "odsync")]));
-    let odsync = format!("{:<40} # IOS_JOURNAL_PERSISTENCE", "persistence = \"odsync\"");
+    let odsync = format!("{:<40} # advanced; IOS_JOURNAL_PERSISTENCE", "persistence = \"odsync\"");
     for line in [&odsync, &format!("# {file}:4"), "# default"] {
         assert!(shown.contains(line), "{line} is not in {shown}");
     }
@@ -104,7 +104,7 @@ fn converting_never_overwrites_a_file() {
     let [from, to] = ["server.conf", "ios.toml"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&from, prototype_config(&[Ipv4Addr::LOCALHOST])).unwrap();
     assert_success(&config(&["convert", &from, &to], &[("IOS_NODE_MAX_BATCH", "7")]));
-    assert!(stdout_of(&config(&["show", &to], &[])).contains("\nwindow = 9\n"));
+    assert!(stdout_of(&config(&["show", &to], &[])).contains(&format!("\n{:<40} # advanced\n", "window = 9")));
     assert_eq!(std::fs::read_to_string(&to).unwrap(), stdout_of(&config(&["convert", &from], &[])));
 
     let again = config(&["convert", &from, &to], &[]);

@@ -44,7 +44,7 @@ fn explicit_data_directory_is_kept_and_config_settings_apply() {
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(run_ios(&["put", "a", "1"]), "OK\n");
-    assert!(run_ios(&["config", "show"]).contains("max_batch = 7\n"));
+    assert!(run_ios(&["config", "show"]).contains("max_batch = 7 "));
     dev.stop();
     for port in ports {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the members have released their ports");
