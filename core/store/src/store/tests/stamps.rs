@@ -105,7 +105,7 @@ fn a_stamp_adds_at_most_16_bytes_to_a_change() {
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
     // In a snapshot, a change has its own stamp and that of the previous entry.
-    assert_eq!(2 * size_of::<stamps::PackedStamp>(), 14);
+    assert_eq!(2 * size_of::<PackedStamp>(), 14);
 }
 
 #[test]
