@@ -8,14 +8,18 @@ use crate::{
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
-use iosdb_client::driver::ask_member;
+use iosdb_client::driver::{ask_member, connect};
 use iosdb_core::{
     Span,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
-use std::{sync::mpsc::channel, time::Duration};
+use std::{
+    io::{self, ErrorKind, Read, Write},
+    sync::mpsc::channel,
+    time::Duration,
+};
 
 /// Retry interval after a failed test commit: an election may be in progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,6 +30,8 @@ const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum timeout for a test commit, and for the last check of `--wait`. Without this minimum, healthy members
 /// could fail a check just because little time was left.
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
+/// `--probe` reads no more of an answer. That of a member has a few lines.
+const PROBE_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the cluster and prints the result. If `wait` is given, repeats the check until it passes or `wait` has
 /// elapsed, and prints only the last result.
@@ -62,21 +68,39 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
 
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
 pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
-    let timeout = Some(Duration::from_nanos(global.timeout.0));
-    // No proxy is used. Docker passes the host's proxy settings to containers, but that proxy cannot reach a
-    // container's loopback address.
-    let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(timeout);
-    let response = config.build().new_agent().get(format!("http://{address}/readyz")).call();
-    let answer = response.and_then(|mut response| Ok((response.status(), response.body_mut().read_to_string()?)));
-    let (status, text) = answer.map_err(|error| {
+    let (is_ready, text) = ask_readiness(address, global.timeout).map_err(|error| {
         let why = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
         CommandError::new(Exit::Unreachable, why)
     })?;
     match global.output {
-        Some(Format::Json) => line(json!({"ready": status.is_success(), "answer": text.trim_end()})),
+        Some(Format::Json) => line(json!({"ready": is_ready, "answer": text.trim_end()})),
         _ => text.lines().try_for_each(line),
     }?;
-    Ok(if status.is_success() { Exit::Ok } else { Exit::Unhealthy })
+    Ok(if is_ready { Exit::Ok } else { Exit::Unhealthy })
+}
+
+/// Whether the answer to `/readyz` has the status 200, and its body. In HTTP/1.0, the body is not split into chunks and
+/// ends with the connection.
+fn ask_readiness(address: &str, timeout: Span) -> io::Result<(bool, String)> {
+    let mut clock = Clock::default();
+    let deadline = clock.now() + timeout;
+    let mut socket = connect(address, timeout)?;
+    socket.write_all(format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+    let (mut answer, mut chunk) = (Vec::new(), [0; 1024]);
+    while answer.len() < PROBE_BYTES_MAX {
+        let time_left = Some(until(clock.now(), deadline)).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut)?;
+        socket.set_read_timeout(Some(time_left))?;
+        match socket.read(&mut chunk) {
+            Ok(0) => break,
+            Ok(length) => answer.extend(&chunk[..length]),
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let answer = String::from_utf8_lossy(&answer);
+    let parts = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1."));
+    let (head, body) = parts.ok_or_else(|| io::Error::other("it does not speak HTTP"))?;
+    Ok((head.split_whitespace().nth(1) == Some("200"), body.to_owned()))
 }
 
 fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), CommandError> {
