@@ -3,7 +3,7 @@
 
 use crate::{
     fixture::{
-        Cluster, Process, TIMEOUT,
+        Cluster, IOS, Process, TIMEOUT,
         archive::{Archive, moment},
         backups::{blank, noise},
         certificates::write_certificates,
@@ -96,6 +96,27 @@ impl S3 {
         ];
         Archive { target: format!("s3://bucket/{path}"), variables }
     }
+}
+
+#[test]
+fn an_encrypted_archive_is_not_continued_in_plaintext() {
+    let (cluster, archive) = (Cluster::start(1, ""), Archive { target: "archive".to_owned(), variables: Vec::new() });
+    cluster.ios(&["put", "conf/a", "first"]);
+    // The `age-keygen` of most systems cannot make such a key.
+    let follow = concat!("backup --follow TARGET --recipient ", include_str!("post-quantum-recipient"));
+    let _follower = Process::start(&mut archive.command(&cluster, follow));
+    let files = || fs::read_dir(cluster.root.path().join(&archive.target)).into_iter().flatten().flatten();
+    eventually("there is a base", || files().any(|file| file.path().extension() == Some("base".as_ref())));
+    archive.expect(&cluster, "backup --follow TARGET", 2, "Specify --recipient");
+}
+
+#[test]
+fn frozen_encrypted_backups_are_decrypted() {
+    let script = r#"for file in $(find . -name backup.age); do
+        "$0" backup inspect "$file" --identity "${file%/*}/age-identity"
+    done"#;
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen");
+    assert!(require(tool("sh").args(["-ec", script, IOS]).current_dir(folder)).contains("whole and undamaged"));
 }
 
 #[test]

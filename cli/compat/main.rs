@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cli/compat/install
-//! cargo test --workspace --test compat
+//! cargo test --workspace --features iosdb/backup-extras --test compat
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]

@@ -1,9 +1,11 @@
 //! Reads a backup, or a segment of an archive (a file of later changes). The file's first bytes say whether it is
 //! encrypted, and whether it is compressed.
 
-use super::{keys::Identities, location::Location};
+use super::{
+    keys::{Identities, decrypt},
+    location::Location,
+};
 use crate::exit::{CommandError, Exit};
-use age::{DecryptError, Decryptor};
 use flate2::read::MultiGzDecoder;
 use iosdb_store::files::backup::{HEAD_MAX, Head, other_format};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -29,14 +31,7 @@ fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
 pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, CommandError> {
     let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(unreadable(file))?;
     if is_encrypted {
-        let refuse = |why| CommandError { exit: Exit::Usage, ..invalid(file, why) };
-        let identities = identities.ok_or_else(|| refuse("is encrypted. Specify its key with --identity FILE"))?;
-        let reader = Decryptor::new_buffered(BufReader::new(input)).and_then(|it| it.decrypt(identities.iter()));
-        input = Box::new(reader.map_err(|error| match error {
-            DecryptError::NoMatchingKeys => refuse("is encrypted for another key, which is not given by --identity"),
-            DecryptError::Io(error) => unreadable(file)(error),
-            _ => damaged(file),
-        })?);
+        input = decrypt(file, input, identities)?;
     }
     decompress(input).map_err(unreadable(file))
 }

@@ -1,8 +1,17 @@
 //! The keys with which `age` encrypts and decrypts backups.
 
+use super::{
+    input::{damaged, invalid, unreadable},
+    location::Location,
+};
 use crate::exit::{CommandError, Exit};
-use age::{Encryptor, IdentityFile};
-use std::{fmt, fs, io, path::Path, sync::Arc};
+use age::{DecryptError, Decryptor, EncryptError, Encryptor, IdentityFile, stream::StreamWriter};
+use std::{
+    fmt, fs,
+    io::{self, BufReader, Read, Write},
+    path::Path,
+    sync::Arc,
+};
 
 /// A public key.
 #[derive(Clone)]
@@ -23,11 +32,43 @@ impl Recipient {
     }
 }
 
-/// An encryptor for one file; `None` without recipients.
-pub fn encryptor(recipients: &[Recipient]) -> Result<Option<Encryptor>, CommandError> {
-    let keys = recipients.iter().map(|recipient| &*recipient.0 as &dyn age::Recipient);
-    let encryptor = (!recipients.is_empty()).then(|| Encryptor::with_recipients(keys)).transpose();
-    encryptor.map_err(|error| CommandError::new(Exit::Usage, format!("--recipient: {error}")))
+fn encryptor(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
+    Encryptor::with_recipients(recipients.iter().map(|recipient| &*recipient.0 as &dyn age::Recipient))
+}
+
+/// Fails for a mix of key types that `age` refuses.
+pub fn check(recipients: &[Recipient]) -> Result<(), CommandError> {
+    let result = if recipients.is_empty() { Ok(()) } else { encryptor(recipients).map(drop) };
+    result.map_err(|error| CommandError::new(Exit::Usage, format!("--recipient: {error}")))
+}
+
+/// A writer that encrypts if there are recipients.
+pub enum Output<W> {
+    Plain(W),
+    Encrypted(Box<StreamWriter<W>>),
+}
+
+impl<W: Write> Output<W> {
+    pub fn new(sink: W, recipients: &[Recipient]) -> io::Result<Self> {
+        if recipients.is_empty() {
+            return Ok(Self::Plain(sink));
+        }
+        Ok(Self::Encrypted(encryptor(recipients).map_err(io::Error::other)?.wrap_output(sink)?.into()))
+    }
+
+    pub fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(sink) => sink.write_all(bytes),
+            Self::Encrypted(output) => output.write_all(bytes),
+        }
+    }
+
+    pub fn finish(self) -> io::Result<W> {
+        match self {
+            Self::Plain(sink) => Ok(sink),
+            Self::Encrypted(output) => output.finish(),
+        }
+    }
 }
 
 /// The secret keys in a file from `age-keygen`.
@@ -37,8 +78,22 @@ impl Identities {
     pub fn read(path: &Path) -> io::Result<Self> {
         IdentityFile::from_buffer(&fs::read(path)?[..])?.into_identities().map(Self).map_err(io::Error::other)
     }
+}
 
-    pub fn iter(&self) -> impl Iterator<Item = &dyn age::Identity> {
-        self.0.iter().map(|identity| &**identity as &dyn age::Identity)
+pub fn decrypt(
+    file: &Location,
+    input: Box<dyn Read>,
+    identities: Option<&Identities>,
+) -> Result<Box<dyn Read>, CommandError> {
+    let refuse = |why| CommandError { exit: Exit::Usage, ..invalid(file, why) };
+    let identities = identities.ok_or_else(|| refuse("is encrypted. Specify its key with --identity FILE"))?;
+    let keys = identities.0.iter().map(|identity| &**identity as &dyn age::Identity);
+    match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
+        Ok(reader) => Ok(Box::new(reader)),
+        Err(DecryptError::NoMatchingKeys) => {
+            Err(refuse("is encrypted for another key, which is not given by --identity"))
+        }
+        Err(DecryptError::Io(error)) => Err(unreadable(file)(error)),
+        Err(_) => Err(damaged(file)),
     }
 }

@@ -1,6 +1,6 @@
 //! Where backups are kept: a local path, or a path in S3.
 
-use super::s3::{S3Path, SCHEME};
+use super::s3::S3Path;
 use crate::{
     durable,
     exit::{CommandError, Exit},
@@ -31,7 +31,7 @@ impl fmt::Display for Location {
 impl Location {
     pub fn of(path: &Path) -> Result<Self, CommandError> {
         let text = path.to_string_lossy();
-        match text.strip_prefix(SCHEME) {
+        match text.strip_prefix("s3://") {
             Some(rest) => S3Path::parse(rest).map(Self::S3),
             None if text.contains("://") => {
                 Err(CommandError::new(Exit::Usage, format!("{text} is neither a local path nor s3://BUCKET/PATH")))

@@ -11,9 +11,11 @@ pub mod file;
 mod follow;
 mod input;
 mod inspect;
+#[cfg_attr(not(feature = "backup-extras"), path = "disabled/keys.rs")]
 mod keys;
 mod location;
 mod restore;
+#[cfg_attr(not(feature = "backup-extras"), path = "disabled/s3.rs")]
 mod s3;
 mod snapshot_copy;
 pub mod target;
@@ -73,6 +75,9 @@ const WARN_AFTER: Span = Span::secs(48 * 3600);
 /// How many bytes at the start of a backup are searched for its [`Point`], the backup's position in the stream of
 /// changes. If the backup has a point, it is encoded within these bytes.
 const POINT_WITHIN_BYTES: usize = 1 << 20;
+#[cfg(not(feature = "backup-extras"))]
+const NO_EXTRAS: &str =
+    "this build has neither S3 nor encryption. For both, run: cargo build --release --features backup-extras";
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     if let Some(BackupCommand::Inspect { file, identity }) = &arguments.command {
@@ -80,7 +85,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     }
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
     // `age` refuses some mixes of recipient key types. No retry would correct that, so check before the first backup.
-    keys::encryptor(&arguments.recipient)?;
+    keys::check(&arguments.recipient)?;
     if arguments.follow {
         return follow::run(global, arguments, Location::of(path)?);
     }

@@ -21,7 +21,6 @@ use ureq::{
     tls::{Certificate, RootCerts, TlsConfig},
 };
 
-pub const SCHEME: &str = "s3://";
 /// The size of each of the first thousand parts of a multipart upload. The size grows by this amount after every
 /// thousand parts, because S3 accepts only 10,000 parts.
 const PART_BYTES: usize = 5 << 20;
@@ -127,22 +126,22 @@ fn refusal(response: Response<Body>) -> io::Error {
 
 impl fmt::Display for S3Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{SCHEME}{}/{}", self.client.bucket.name(), self.key)
+        write!(f, "s3://{}/{}", self.client.bucket.name(), self.key)
     }
 }
 
 impl S3Path {
-    /// Parses what follows [`SCHEME`].
+    /// Parses what follows `s3://`.
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
         // A path segment that is empty, `.` or `..` may be normalized away in the URL of an object, but it stays in the
         // prefix of a listing. The listing would then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
-            let why = format!("{SCHEME}{text}: no part of the path may be empty, `.` or `..`");
+            let why = format!("s3://{text}: no part of the path may be empty, `.` or `..`");
             return Err(CommandError::new(Exit::Usage, why));
         }
-        let client = Client::new(name).map_err(|why| CommandError::new(Exit::Usage, format!("{SCHEME}{text}: {why}")));
+        let client = Client::new(name).map_err(|why| CommandError::new(Exit::Usage, format!("s3://{text}: {why}")));
         Ok(Self { client: Arc::new(client?), key: key.to_owned() })
     }
 

@@ -3,7 +3,7 @@
 use super::{
     file::{io_error, is_in_series},
     input::{is_backup, is_encrypted},
-    keys::{Recipient, encryptor},
+    keys::{Output, Recipient},
     location::Location,
     s3::{S3Path, Upload},
 };
@@ -13,7 +13,6 @@ use crate::{
     output::{data, notice},
     temporary::TemporaryPath,
 };
-use age::stream::StreamWriter;
 use flate2::{Compression, write::GzEncoder};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
@@ -121,14 +120,9 @@ fn is_stdout(file: &Metadata) -> bool {
 /// recipients (public keys). Dropping the writer before [`Writer::finish`] removes the unfinished file.
 pub(super) struct Writer {
     compressor: GzEncoder<Vec<u8>>,
-    output: Output,
+    output: Output<Sink>,
     /// For error messages.
     location: Location,
-}
-
-enum Output {
-    Plain(Sink),
-    Encrypted(Box<StreamWriter<Sink>>),
 }
 
 enum Sink {
@@ -139,10 +133,7 @@ enum Sink {
 impl Writer {
     pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, CommandError> {
         let (sink, location) = Sink::open(target)?;
-        let output = match encryptor(recipients)? {
-            Some(encryptor) => Output::Encrypted(encryptor.wrap_output(sink).map_err(location.error("write"))?.into()),
-            None => Output::Plain(sink),
-        };
+        let output = Output::new(sink, recipients).map_err(location.error("write"))?;
         Ok(Self { compressor: GzEncoder::new(Vec::new(), Compression::fast()), output, location })
     }
 
@@ -161,22 +152,14 @@ impl Writer {
     pub fn finish(mut self) -> Result<u64, CommandError> {
         self.compressor.try_finish().expect("the compressor writes to memory");
         self.drain()?;
-        let sink = match self.output {
-            Output::Plain(sink) => sink,
-            Output::Encrypted(output) => output.finish().map_err(self.location.error("write"))?,
-        };
-        match sink {
+        match self.output.finish().map_err(self.location.error("write"))? {
             Sink::File(file) => file.finish(),
             Sink::Object(upload) => upload.finish().map_err(self.location.error("write")),
         }
     }
 
     fn drain(&mut self) -> Result<(), CommandError> {
-        let output: &mut dyn Write = match &mut self.output {
-            Output::Plain(sink) => sink,
-            Output::Encrypted(output) => output,
-        };
-        output.write_all(&std::mem::take(self.compressor.get_mut())).map_err(self.location.error("write"))
+        self.output.write_all(&std::mem::take(self.compressor.get_mut())).map_err(self.location.error("write"))
     }
 }
 

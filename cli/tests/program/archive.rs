@@ -179,11 +179,26 @@ fn a_graceful_shutdown_stores_the_last_changes() {
 }
 
 #[test]
-fn an_encrypted_archive_is_not_continued_in_plaintext() {
-    let (cluster, archive) = start("");
-    fs::create_dir(&archive.target).unwrap();
-    let follow = format!("backup --follow TARGET --recipient {}", age::pq::Identity::generate().to_public());
-    let _follower = Process::start(&mut archive.command(&cluster, &follow));
-    eventually("there is a base", || objects(&archive).any(|(object, _)| matches!(object, Object::Base(_))));
-    archive.expect(&cluster, "backup --follow TARGET", 2, "Specify --recipient");
+#[cfg(not(feature = "backup-extras"))]
+fn a_build_without_s3_and_encryption_refuses_them_before_it_does_anything() {
+    // No member runs, so a command that connects first ends with another code.
+    let cluster = crate::fixture::backups::blank(1);
+    let archive = Archive { target: "s3://bucket/ios".to_owned(), variables: Vec::new() };
+    fs::write(cluster.root.path().join("encrypted"), "age-encryption.org/v1\n").unwrap();
+    for line in [
+        "backup TARGET",
+        "backup TARGET --every 1h",
+        "backup TARGET --follow",
+        "backup new/ --recipient age1key",
+        "backup inspect encrypted",
+        "get a --archive TARGET",
+        "revert a --to 1 --archive TARGET",
+        "recover build old --to TARGET",
+        "restore TARGET --data new",
+        "restore encrypted --data new",
+        "restore encrypted --data new --identity key",
+    ] {
+        archive.expect(&cluster, line, 2, "run: cargo build --release --features backup-extras");
+        assert!(!cluster.root.path().join("new").exists(), "{line}");
+    }
 }

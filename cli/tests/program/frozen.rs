@@ -127,7 +127,8 @@ fn data_directories_open_and_json_keeps_its_fields() {
 #[test]
 fn backups_and_archives_are_restored() {
     for folder in folders() {
-        for source in ["backup", "backup.age --identity age-identity", "archive"] {
+        let encrypted = cfg!(feature = "backup-extras").then_some("backup.age --identity age-identity");
+        for source in ["backup", "archive"].into_iter().chain(encrypted) {
             let mut cluster = blank(1);
             let mut restore = command(&cluster, &format!("restore {source}"));
             stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&folder));

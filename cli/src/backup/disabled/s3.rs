@@ -1,0 +1,52 @@
+//! Takes the place of `s3.rs` in a build without S3. Every path is refused, so these types have no values.
+
+use super::NO_EXTRAS;
+use crate::exit::{CommandError, Exit};
+use std::{convert::Infallible, fmt, io};
+
+#[derive(Clone)]
+pub struct S3Path(Infallible);
+
+impl fmt::Display for S3Path {
+    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {}
+    }
+}
+
+impl S3Path {
+    pub fn parse(text: &str) -> Result<Self, CommandError> {
+        Err(CommandError::new(Exit::Usage, format!("s3://{text}: {NO_EXTRAS}")))
+    }
+
+    pub fn join(&self, _: &str) -> Self {
+        match self.0 {}
+    }
+
+    pub fn list(&self) -> io::Result<Vec<String>> {
+        match self.0 {}
+    }
+
+    pub fn open(&self) -> io::Result<io::Empty> {
+        match self.0 {}
+    }
+
+    pub fn delete(&self) -> io::Result<()> {
+        match self.0 {}
+    }
+}
+
+pub struct Upload(Infallible);
+
+impl Upload {
+    pub fn new(path: S3Path) -> Self {
+        Self(path.0)
+    }
+
+    pub fn write(&mut self, _: &[u8]) -> io::Result<()> {
+        match self.0 {}
+    }
+
+    pub fn finish(self) -> io::Result<u64> {
+        match self.0 {}
+    }
+}
