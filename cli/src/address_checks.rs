@@ -1,10 +1,11 @@
 //! Validates member addresses before a command accepts them.
 
-use crate::{client_tls::at, config::ClusterFile, output::notice};
+use crate::{client_tls::at, output::notice};
 use iosdb_client::{
     MemberError, WrongPort,
     driver::{AskError, ask},
 };
+use iosdb_config::ClusterFile;
 use iosdb_core::{
     Addresses, Change, NodeId, Roster, Span,
     message::{Body, ClientRequest, ClientResponse},

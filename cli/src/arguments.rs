@@ -12,7 +12,7 @@ use crate::{
     children::InternalCommand,
     claims::arguments::ClaimCommand,
     cluster::Cluster,
-    config::command::Config,
+    config::Config,
     dev::Dev,
     kv_commands::arguments::KvCommand,
     member::MemberCommand,

@@ -2,7 +2,6 @@
 
 use crate::{
     client_tls::{at, tls},
-    config,
     connection::endpoints,
     exit::{CommandError, Exit},
     options::{Format, Global},
@@ -24,8 +23,8 @@ pub enum Cluster {
     #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
                              ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
     Set {
-        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = config::parse_change)]
-        #[arg(help = format!("Values as in ios.toml, for these settings: {}", config::changeable_keys()))]
+        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = iosdb_config::parse_change)]
+        #[arg(help = format!("Values as in ios.toml, for these settings: {}", iosdb_config::changeable_keys()))]
         settings: Vec<Setting>,
     },
     /// Enable this version's new features in the cluster. Older versions can then no longer open its data directories
@@ -102,11 +101,11 @@ fn upgrade(global: &Global) -> Result<Exit, CommandError> {
 }
 
 fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
-    let values = config::cluster_values(&in_force.draft);
+    let values = iosdb_config::cluster_values(&in_force.draft);
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
             let epoch_fields = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
-            let values = values.iter().map(|(key, value)| (*key, config::to_json(value)));
+            let values = values.iter().map(|(key, value)| (*key, iosdb_config::to_json(value)));
             line(serde_json::Value::from_iter(epoch_fields.into_iter().chain(values)))?;
         }
         Format::Simple | Format::Table | Format::Wide => {

@@ -2,12 +2,12 @@
 
 use crate::{
     client_tls::{self, at, tls},
-    config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
     exit::{Cause, CommandError, Exit},
     login,
     options::Global,
 };
 use iosdb_client::{LeaseId, MemberError, MemberErrors, Store, driver::ask};
+use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
 use iosdb_core::{
     Span,
     client::ClientOptions,

@@ -6,18 +6,20 @@
 use crate::{
     certificates::{self, Authority},
     children::program::own_path,
-    config::{ClusterFile, Listen},
     exit::{CommandError, Exit},
     options::Global,
     output::{line, notice},
     serve_command::ServeCommand,
-    shell_commands::{self, quoted},
     signals, temp_dir,
 };
 use clap::Args;
 use iosdb_client::{
     Tls,
     driver::{Target, ask_status},
+};
+use iosdb_config::{
+    ClusterFile, Listen,
+    shell_commands::{self, quoted},
 };
 use iosdb_core::{NodeId, Span};
 use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
@@ -34,9 +36,9 @@ use std::{
 /// Interval between checks for members that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The offset from a member's client port to its peer port, as in the default configuration.
-const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
+const PEER_PORT_OFFSET: u16 = iosdb_config::PEER_PORT - iosdb_config::CLIENT_PORT;
 /// The offset from a member's client port to its HTTP port.
-const HTTP_PORT_OFFSET: u16 = crate::config::HTTP_PORT - crate::config::CLIENT_PORT;
+const HTTP_PORT_OFFSET: u16 = iosdb_config::HTTP_PORT - iosdb_config::CLIENT_PORT;
 /// The offset from a member's client port to its etcd port. It applies only with a non-default `--base-port`. With the
 /// default base port, the etcd ports are the first free ports from 2379 on.
 const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
@@ -47,7 +49,7 @@ pub struct Dev {
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: Option<u8>,
     /// Client port of the first member. Peer ports begin 10 above it, and HTTP ports 4265 above it
-    #[arg(long, value_name = "PORT", default_value_t = crate::config::CLIENT_PORT)]
+    #[arg(long, value_name = "PORT", default_value_t = iosdb_config::CLIENT_PORT)]
     pub base_port: u16,
     /// Keep the data in this directory. Without it, data is temporary and removed at the end
     #[arg(long, value_name = "DIR")]
@@ -89,7 +91,7 @@ impl DevCluster {
             return Err(CommandError::new(Exit::Usage, why));
         }
         let mut command = format!("{} dev -n {nodes}", quoted(&shell_commands::program()));
-        if dev.base_port != crate::config::CLIENT_PORT {
+        if dev.base_port != iosdb_config::CLIENT_PORT {
             command += &format!(" --base-port {}", dev.base_port);
         }
         if let Some(config) = &global.config {
@@ -112,14 +114,14 @@ impl DevCluster {
     }
 
     fn has_default_ports(&self) -> bool {
-        self.base_port == crate::config::CLIENT_PORT
+        self.base_port == iosdb_config::CLIENT_PORT
     }
 
     /// Chooses the etcd port of each member.
     fn choose_etcd_ports(&mut self) {
         let nodes = usize::from(self.nodes);
         self.etcd_ports = match self.has_default_ports() {
-            true => (crate::config::ETCD_PORT..).filter(is_free).take(nodes).collect(),
+            true => (iosdb_config::ETCD_PORT..).filter(is_free).take(nodes).collect(),
             false => (self.base_port + ETCD_PORT_OFFSET..).take(nodes).collect(),
         };
     }
@@ -388,7 +390,7 @@ fn announce(
     }
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
-    let (first_port, endpoints) = (crate::config::ETCD_PORT, etcd_endpoints(cluster));
+    let (first_port, endpoints) = (iosdb_config::ETCD_PORT, etcd_endpoints(cluster));
     if cluster.has_default_ports()
         && cluster.etcd_ports[..] != (first_port..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
     {

@@ -12,11 +12,11 @@ mod text;
 use crate::{
     members::{NoReport, PolledMember, leader_of, statuses},
     output::format_span,
-    shell_commands::{find_listener, is_service, quoted},
 };
 use Check::{CrossMember, Local};
 use advice::{Advice, replace, replace_inline, restart, start};
 use iosdb_client::MemberError;
+use iosdb_config::shell_commands::{find_listener, is_service, quoted};
 use iosdb_core::{
     NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},

@@ -16,7 +16,6 @@ mod systemd;
 mod manual;
 mod children;
 pub mod signals;
-mod shell_commands;
 mod serve_command;
 pub mod temp_dir;
 mod temporary;
@@ -132,7 +131,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Bench(Bench::Run(run)) => bench::run(&global, &run),
         Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
         Command::Quorum(arguments) => quorum::run(&global, &arguments),
-        Command::Config(config) => config::command::run(&global, &config),
+        Command::Config(config) => config::run(&global, &config),
         Command::Tls(arguments) => certificates::run(&global, &arguments),
         Command::Inspect { data } => inspect::inspect(&global, &data),
         Command::Fsck { data } => inspect::fsck(&global, &data),

@@ -2,15 +2,17 @@
 
 use crate::{
     client_tls::at,
-    config::ClusterFile,
     connection::{access_advice, endpoints},
     exit::CommandError,
     options::Global,
-    shell_commands::{as_user, is_service, machine},
 };
 use iosdb_client::{
     MemberError,
     driver::{AskError, ask},
+};
+use iosdb_config::{
+    ClusterFile,
+    shell_commands::{as_user, is_service, machine},
 };
 use iosdb_core::{
     ClusterId, Epoch, NodeId, Span, Time,

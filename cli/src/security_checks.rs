@@ -5,7 +5,6 @@
 //! checked too, although the benchmark does not require it.
 
 use crate::{
-    config::{ClusterFile, MemberConfig},
     exit::{CommandError, Exit},
     members::{PolledMember, ask_all},
     options::{Format, Global},
@@ -16,6 +15,7 @@ use iosdb_client::{
     MemberError, Tls, TlsError,
     driver::{Target, ask},
 };
+use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest},

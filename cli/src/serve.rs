@@ -2,7 +2,6 @@
 
 use crate::{
     address_checks, allocator,
-    config::{ClusterFile, Listen, Replace},
     connection::file,
     exit::{CommandError, Exit},
     member,
@@ -11,8 +10,11 @@ use crate::{
     options::{Global, MemberArguments, Serve},
     output::notice,
     serve_command::{ServeCommand, systemctl},
-    shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
     signals, systemd,
+};
+use iosdb_config::{
+    ClusterFile, Listen, Replace,
+    shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
 };
 use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;

@@ -3,8 +3,8 @@
 //! `ios dev` prints these commands. Each member also sends its own start and stop commands to its peers, so that
 //! `ios doctor` can print how to restart a member that is down.
 
-use crate::{
-    config::{self, Listen},
+use iosdb_config::{
+    Listen,
     shell_commands::{absolute_text, machine, program, quoted},
 };
 use iosdb_core::{NodeId, message::Launch};
@@ -27,7 +27,7 @@ impl ServeCommand<'_> {
     /// The command line with absolute paths. None if a path or a setting has unprintable characters.
     pub fn text(&self) -> Option<String> {
         let mut words = Vec::new();
-        for (name, value) in config::persistent_variables() {
+        for (name, value) in iosdb_config::persistent_variables() {
             words.push(format!("{name}={}", quoted(&value)));
         }
         words.push(quoted(&program()));

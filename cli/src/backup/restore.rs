@@ -6,7 +6,6 @@ use super::{
     file::{Backup, Contents},
 };
 use crate::{
-    config::Listen,
     connection,
     exit::{CommandError, Exit},
     moment::Moment,
@@ -15,6 +14,7 @@ use crate::{
     serve::{data, member_id, write_for_owner},
     serve_command::ServeCommand,
 };
+use iosdb_config::Listen;
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_net::clock::unix_ns;
 use iosdb_server::{DirectoryError, ServerError};

@@ -9,17 +9,15 @@
 //! valueSize = 8     ; bytes
 //! requests = 1000   ; for all clients together
 //! ```
-//! [`crate::config::ini`] describes the syntax.
+//! [`iosdb_config::ini`] describes the syntax.
 
 use super::arguments::LoadOptions;
-use crate::{
-    config::{
-        ConfigError,
-        ini::{self, SectionKeys},
-    },
-    exit::{CommandError, Exit},
-};
+use crate::exit::{CommandError, Exit};
 use bytes::Bytes;
+use iosdb_config::{
+    ConfigError,
+    ini::{self, SectionKeys},
+};
 use iosdb_core::Span;
 use iosdb_store::{Operation, encode};
 use std::path::Path;

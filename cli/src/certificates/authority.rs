@@ -10,10 +10,10 @@
 //! a separate CA. So a removed member cannot act as a client, and a client cannot act as a member.
 
 use crate::{
-    config::MemberConfig,
     durable,
     exit::{CommandError, Exit},
 };
+use iosdb_config::MemberConfig;
 use iosdb_core::message::is_wildcard;
 use iosdb_net::{clock::unix_seconds, names::host_of, random};
 use rcgen::{

@@ -9,10 +9,10 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Global, node},
     output::{data, notice},
-    shell_commands::quoted,
 };
 use authority::DAYS_MAX;
 use clap::{Args, Subcommand};
+use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Caller, NodeId};
 use rustls::pki_types::ServerName;
 use std::{

@@ -7,9 +7,9 @@ use crate::{
     connection::grant,
     exit::{CommandError, Exit},
     output::notice,
-    shell_commands::quoted,
 };
 use iosdb_client::{LeaseId, Store};
+use iosdb_config::shell_commands::quoted;
 use iosdb_core::Span;
 
 /// The key prefix for records of successful runs. The records must be outside the lock's prefix `NAME/`, because every

@@ -1,10 +1,8 @@
 //! Advice on what to do about a finding of `ios doctor`: a sentence and, if possible, complete shell commands.
 
 use super::statuses;
-use crate::{
-    members::PolledMember,
-    shell_commands::{is_service, quoted},
-};
+use crate::members::PolledMember;
+use iosdb_config::shell_commands::{is_service, quoted};
 use iosdb_core::{View, message::Role};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

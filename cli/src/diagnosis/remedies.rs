@@ -4,7 +4,8 @@ use super::{
     Subject,
     advice::{Advice, REBUILD, is_bootstrap_incomplete, other_endpoint, replace, replace_inline, restart},
 };
-use crate::{members::leader_of, shell_commands::quoted};
+use crate::members::leader_of;
+use iosdb_config::shell_commands::quoted;
 use iosdb_core::message::{Report, Role, Storage};
 use iosdb_server::conditions::unreachable_peers;
 

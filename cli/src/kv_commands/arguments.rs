@@ -2,12 +2,12 @@
 
 use crate::{
     backup::arguments::Identity,
-    config::check_address,
     exit::{CommandError, Exit},
     moment::Moment,
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
+use iosdb_config::check_address;
 use iosdb_core::{LeaseId, Revision, Span};
 use iosdb_store::PutLease;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};

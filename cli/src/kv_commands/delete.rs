@@ -9,9 +9,9 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     output::{is_unprintable, notice},
-    shell_commands::quoted,
 };
 use iosdb_client::{Store, StoreError};
+use iosdb_config::shell_commands::quoted;
 use iosdb_core::Revision;
 use iosdb_store::{ExecutionError, Keys};
 use std::os::unix::ffi::OsStrExt;

@@ -3,11 +3,13 @@
 
 use crate::{
     client_tls::at,
-    config::{ClusterFile, Replace},
     serve_command::{ServeCommand, systemctl},
-    shell_commands::{absolute_text, quoted},
 };
 use iosdb_client::driver::ask_status;
+use iosdb_config::{
+    ClusterFile, Replace,
+    shell_commands::{absolute_text, quoted},
+};
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
 

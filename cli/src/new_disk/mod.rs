@@ -15,7 +15,6 @@ mod silence;
 use crate::{
     client_tls::{ADVICE, at, tls},
     cluster::{edit, in_force},
-    config::{ClusterFile, Replace},
     connection::access_advice,
     exit::{CommandError, Exit},
     member::describe,
@@ -25,6 +24,7 @@ use crate::{
     systemd,
 };
 use iosdb_client::driver::ask_status;
+use iosdb_config::{ClusterFile, Replace};
 use iosdb_core::{
     Configuration, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},

@@ -69,7 +69,8 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::{Observation::*, *};
-    use crate::{config::ClusterFile, diagnosis::sample::member};
+    use crate::diagnosis::sample::member;
+    use iosdb_config::ClusterFile;
     use iosdb_core::ClusterId;
 
     /// Makes one observation at each of `seconds`, and returns the first second at which the silence has lasted a

@@ -6,8 +6,8 @@ use crate::{
     diagnosis::Finding,
     members::{PolledMember, StartInfo},
     options::Global,
-    shell_commands::{program, quoted},
 };
+use iosdb_config::shell_commands::{program, quoted};
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone.

@@ -19,9 +19,9 @@ use crate::{
     options::{Format, Global},
     output::{columns, line, notice},
     serve::{empty_store, write_for_owner},
-    shell_commands::{absolute_text, program, quoted},
 };
 use arguments::{Build, Recover};
+use iosdb_config::shell_commands::{absolute_text, program, quoted};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet,
     journal::{Identity, JournalError},

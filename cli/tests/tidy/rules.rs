@@ -269,6 +269,7 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
         "iosdb-client" => &["core", "store", "net"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
+        "iosdb-config" => &["core", "store", "net", "gateway", "server"],
         "iosdb-sim" => &["core", "store", "checker", "gateway", "proof"],
         "sim" => &["core", "store", "checker", "sim"],
         // Programs and tests may use every library.

@@ -477,3 +477,23 @@ fn tls_keys_without_effect_are_refused() {
     let with_variable = |name: &str| ClusterFile::parse_with("x", MEMBERS, &[(name.to_owned(), "a".to_owned())]);
     assert!(["IOS_KEY", "IOS_CERT", "IOS_CERT_KEY", "IOS_CACERT"].into_iter().all(|name| with_variable(name).is_ok()));
 }
+
+#[test]
+fn invalid_variables_are_reported_by_name() {
+    let error_for = |name: &str, value: &str| {
+        let variables = [(name.to_owned(), value.to_owned())];
+        ClusterFile::parse_with("x.toml", &single_member_file(), &variables).unwrap_err().to_string()
+    };
+    assert_eq!(
+        error_for("IOS_NODE_MAX_BACH", "7"),
+        "IOS_NODE_MAX_BACH: unknown variable; did you mean IOS_NODE_MAX_BATCH?"
+    );
+    for name in ["IOS_NOD_MAX_BATCH", "IOS_MAX_BATCH"] {
+        assert_eq!(error_for(name, "7"), format!("{name}: unknown variable; did you mean IOS_NODE_MAX_BATCH?"));
+    }
+    assert_eq!(
+        error_for("IOS_TIMING_HEARTBEAT", "soon"),
+        "IOS_TIMING_HEARTBEAT: heartbeat in [timing] must be a duration in quotes, such as \"50ms\": \
+         \"soon\": a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d"
+    );
+}

@@ -1,20 +1,18 @@
 //! `ios config`: prints, checks and converts configurations, and generates an example.
 
-use super::{CLIENT_PORT, ClusterFile, ConfigError, Origin, PEER_PORT, ResolvedSetting, prototype};
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use iosdb_net::tls::{TlsMode, TlsSettings};
-use iosdb_server::Persistence;
+use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, Origin, PEER_PORT, ResolvedSetting, prototype};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
     fs::File,
     io::Write,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::Ipv6Addr,
     path::{Path, PathBuf},
 };
 
@@ -115,7 +113,7 @@ fn load(global: &Global, path: Option<&PathBuf>) -> Result<(String, ClusterFile,
 }
 
 fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
-    let (name, text) = (file.display().to_string(), super::read_file(file)?);
+    let (name, text) = (file.display().to_string(), iosdb_config::read_file(file)?);
     if !prototype::is_ini(&name, &text) {
         return Err(CommandError::new(Exit::Usage, format!("{name} already has the format of ios.toml")));
     }
@@ -173,7 +171,7 @@ fn origin_text(file_name: &str, origin: &Origin) -> String {
 }
 
 fn to_json(file_name: &str, setting: &ResolvedSetting) -> Value {
-    let value = super::to_json(&setting.value);
+    let value = iosdb_config::to_json(&setting.value);
     let origin = origin_text(file_name, &setting.origin);
     let ResolvedSetting { section, key, is_advanced, .. } = setting;
     json!({ "section": section, "key": key, "value": value, "origin": origin, "advanced": is_advanced })
@@ -190,7 +188,7 @@ fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> 
     let draft = file.configuration.draft();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
-    let warnings = warnings(&file);
+    let warnings = file.warnings();
     let advanced = advanced_keys(&settings);
     if global.output == Some(Format::Json) {
         let report = json!({ "file": name, "members": file.members.len(), "warnings": warnings, "advanced": advanced });
@@ -204,38 +202,6 @@ fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> 
     }
     line(format_args!("{name}: {members}, quorum {}, window {}: nothing is wrong", draft.quorum, draft.window))?;
     Ok(Exit::Ok)
-}
-
-/// Warnings about settings that are valid but unsafe in production.
-fn warnings(file: &ClusterFile) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if file.options.journal.persistence == iosdb_core::Persistence::None {
-        warnings.push("[unsafe] forget: a member that stops can never return".to_owned());
-    }
-    if file.persistence == Persistence::None {
-        warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
-    }
-    let is_exposed = |address: &&String| {
-        let ip = address.parse().map(|address: SocketAddr| address.ip());
-        !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
-    };
-    let allows_plaintext = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
-    let unencrypted = file.members.iter().flat_map(|member| {
-        let for_peers = Some(member.peer_listen_address()).filter(|_| allows_plaintext(file.tls.for_peers(member.id)));
-        let for_clients =
-            member.client_listen_addresses().filter(|_| allows_plaintext(file.tls.for_clients(member.id)));
-        for_peers.into_iter().chain(for_clients)
-    });
-    let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
-    if !exposed.is_empty() {
-        let refusal = if file.tls.insecure {
-            ""
-        } else {
-            ". A member refuses to listen on such an address; see `ios tls init --help`"
-        };
-        warnings.push(format!("{}: reachable from other machines, without TLS{refusal}", exposed.join(", ")));
-    }
-    warnings
 }
 
 impl Example {
@@ -282,6 +248,7 @@ impl Example {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use iosdb_server::Persistence;
 
     fn text(nodes: u8, preset: Preset) -> String {
         Example { nodes: Some(nodes), preset, hosts: vec!["127.0.0.1".to_owned()] }.text().unwrap()
@@ -341,26 +308,6 @@ mod tests {
     }
 
     #[test]
-    fn invalid_variables_are_reported_by_name() {
-        let error_for = |name: &str, value: &str| {
-            let variables = [(name.to_owned(), value.to_owned())];
-            ClusterFile::parse_with("x.toml", &super::super::single_member_file(), &variables).unwrap_err().to_string()
-        };
-        assert_eq!(
-            error_for("IOS_NODE_MAX_BACH", "7"),
-            "IOS_NODE_MAX_BACH: unknown variable; did you mean IOS_NODE_MAX_BATCH?"
-        );
-        for name in ["IOS_NOD_MAX_BATCH", "IOS_MAX_BATCH"] {
-            assert_eq!(error_for(name, "7"), format!("{name}: unknown variable; did you mean IOS_NODE_MAX_BATCH?"));
-        }
-        assert_eq!(
-            error_for("IOS_TIMING_HEARTBEAT", "soon"),
-            "IOS_TIMING_HEARTBEAT: heartbeat in [timing] must be a duration in quotes, such as \"50ms\": \
-             \"soon\": a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d"
-        );
-    }
-
-    #[test]
     fn out_of_range_variables_are_reported_and_string_settings_accept_numbers() {
         let read = |name: &str, value: &str| {
             let variables = [(name.to_owned(), value.to_owned())];
@@ -374,21 +321,5 @@ mod tests {
         }
         let (file, _) = read("IOS_NODE_DELEGATE", "2").unwrap();
         assert_eq!(file.options.delegate, iosdb_core::Delegate::Rotate(2));
-    }
-
-    #[test]
-    fn unsafe_settings_and_exposed_addresses_cause_warnings() {
-        // The word `exposed` in `text` is not a setting. It gives the member a client address outside loopback.
-        let warning_count = |text: &str| {
-            let member = "[[member]]\nid = 0\npeer = \"127.0.0.1:1\"\nclient = \"CLIENT:2\"\n";
-            let client = if text.contains("exposed") { "10.0.0.1" } else { "127.0.0.1" };
-            let text = format!("{}\n{}", text.replace("exposed", ""), member.replace("CLIENT", client));
-            warnings(&ClusterFile::parse("ios.toml", &text).unwrap()).len()
-        };
-        assert_eq!((warning_count(""), warning_count("exposed")), (0, 1));
-        assert_eq!(
-            (warning_count("[unsafe]\nforget = true"), warning_count("[unsafe]\npersistence = \"none\"")),
-            (1, 1)
-        );
     }
 }

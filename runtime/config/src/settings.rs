@@ -2,7 +2,7 @@
 //! `ios cluster set`, `ios cluster show` and the reference in `docs/reference/configuration.md`.
 //!
 //! To add a setting, add a field with its default to the struct that uses it, and a row here. Then `UPDATE_EXPECT=1
-//! cargo test -p iosdb reference` rewrites the reference.
+//! cargo test -p iosdb-config reference` rewrites the reference.
 
 use super::{
     ClusterFile, MemberConfig, Replace,

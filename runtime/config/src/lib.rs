@@ -6,7 +6,6 @@
 //! A configuration file of the Go prototype is refused, and the error shows the command that converts it. See
 //! [`prototype`].
 
-pub mod command;
 mod document;
 pub mod ini;
 mod members;
@@ -15,8 +14,10 @@ pub mod prototype;
 #[cfg(test)]
 mod reference;
 mod settings;
+pub mod shell_commands;
 mod tls;
 mod values;
+mod warnings;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
@@ -148,7 +149,7 @@ impl ClusterFile {
     }
 
     /// Like [`Self::parse`], but the environment variables in `variables` override the text.
-    fn parse_with(
+    pub fn parse_with(
         file: &str,
         text: &str,
         variables: &[(String, String)],
@@ -228,7 +229,7 @@ impl ClusterFile {
     }
 }
 
-fn read_file(path: &Path) -> Result<String, ConfigError> {
+pub fn read_file(path: &Path) -> Result<String, ConfigError> {
     std::fs::read_to_string(path).map_err(|error| {
         let message = format!("cannot read the configuration: {error}");
         ConfigError { file: path.display().to_string(), line: None, message }

@@ -1,0 +1,62 @@
+//! The warnings of `ios config check`.
+
+use crate::ClusterFile;
+use iosdb_net::tls::{TlsMode, TlsSettings};
+use iosdb_server::Persistence;
+use std::net::{IpAddr, SocketAddr};
+
+impl ClusterFile {
+    /// Warnings about settings that are valid but unsafe in production.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.options.journal.persistence == iosdb_core::Persistence::None {
+            warnings.push("[unsafe] forget: a member that stops can never return".to_owned());
+        }
+        if self.persistence == Persistence::None {
+            warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
+        }
+        let is_exposed = |address: &&String| {
+            let ip = address.parse().map(|address: SocketAddr| address.ip());
+            !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
+        };
+        let allows_plaintext = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
+        let unencrypted = self.members.iter().flat_map(|member| {
+            let for_peers =
+                Some(member.peer_listen_address()).filter(|_| allows_plaintext(self.tls.for_peers(member.id)));
+            let for_clients =
+                member.client_listen_addresses().filter(|_| allows_plaintext(self.tls.for_clients(member.id)));
+            for_peers.into_iter().chain(for_clients)
+        });
+        let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
+        if !exposed.is_empty() {
+            let refusal = if self.tls.insecure {
+                ""
+            } else {
+                ". A member refuses to listen on such an address; see `ios tls init --help`"
+            };
+            warnings.push(format!("{}: reachable from other machines, without TLS{refusal}", exposed.join(", ")));
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsafe_settings_and_exposed_addresses_cause_warnings() {
+        // The word `exposed` in `text` is not a setting. It gives the member a client address outside loopback.
+        let warning_count = |text: &str| {
+            let member = "[[member]]\nid = 0\npeer = \"127.0.0.1:1\"\nclient = \"CLIENT:2\"\n";
+            let client = if text.contains("exposed") { "10.0.0.1" } else { "127.0.0.1" };
+            let text = format!("{}\n{}", text.replace("exposed", ""), member.replace("CLIENT", client));
+            ClusterFile::parse("ios.toml", &text).unwrap().warnings().len()
+        };
+        assert_eq!((warning_count(""), warning_count("exposed")), (0, 1));
+        assert_eq!(
+            (warning_count("[unsafe]\nforget = true"), warning_count("[unsafe]\npersistence = \"none\"")),
+            (1, 1)
+        );
+    }
+}
