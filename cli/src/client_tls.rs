@@ -12,11 +12,6 @@ use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
 
 const SCHEME: &str = "https://";
 
-/// The hint for a TLS failure between client and member.
-pub const ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
-    --cert-key; for a member without TLS, leave these options out. The corresponding environment variables are \
-    IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
-
 static TLS: OnceLock<Tls> = OnceLock::new();
 
 #[derive(Args, Clone, Debug)]

@@ -1,18 +1,14 @@
 //! `ios cluster`: shows and changes the configuration of a running cluster.
 
 use crate::{
-    client_tls::{at, tls},
-    connection::endpoints,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::line,
 };
 use clap::Subcommand;
-use iosdb_client::{ChangeError, EditOutcome, MemberError, MemberErrors, Operator, driver::ask};
-use iosdb_core::{
-    Edit, EditError, Setting,
-    message::{Admin, ClientRequest, ClientResponse, InForce},
-};
+use iosdb_client::{ChangeError, EditOutcome};
+use iosdb_core::{Edit, EditError, Setting, message::InForce};
+use iosdb_operator::ClusterError;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
@@ -36,7 +32,7 @@ pub enum Cluster {
 
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     match command {
-        Cluster::Show => print(&in_force(global)?, global),
+        Cluster::Show => print(&global.cluster().in_force()?, global),
         Cluster::Set { settings } => {
             let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, false)?;
             print(&changed.after.in_force, global)
@@ -45,30 +41,19 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     }
 }
 
-/// Asks each member which configuration is in force, and returns the newest one.
-pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
-    let mut errors = MemberErrors::default();
-    let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
-        let error = match ask(at(endpoint.as_str()), &ClientRequest::new(0, Admin::Roster), global.timeout) {
-            Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
-            Ok(other) => MemberError::from_response(other),
-            Err(error) => error.into(),
-        };
-        errors.push(&endpoint, error);
-        None
-    });
-    let newest = answers.max_by_key(|answer| answer.epoch);
-    newest.ok_or_else(|| CommandError::unreachable("no member answers; ", errors))
-}
-
-/// A client for configuration changes, connected to the cluster that the command line specifies.
-pub fn operator(global: &Global) -> Result<Operator, CommandError> {
-    Ok(Operator::with_tls(endpoints(global)?, global.timeout.into(), tls())?)
-}
-
 /// Changes the configuration, and waits until the new one is in force.
 pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
-    Ok(operator(global)?.change(edit, force)?)
+    Ok(global.cluster().operator()?.change(edit, force)?)
+}
+
+impl From<ClusterError> for CommandError {
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Config(error) => error.into(),
+            ClusterError::NoAnswer(ref why) => Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors()),
+            ClusterError::Change(error) => error.into(),
+        }
+    }
 }
 
 impl From<ChangeError> for CommandError {

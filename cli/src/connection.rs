@@ -1,29 +1,25 @@
 //! Finds and connects to the cluster given on the command line.
 
 use crate::{
-    client_tls::{self, at, tls},
+    client_tls::{at, tls},
     exit::{Cause, CommandError, Exit},
-    login,
     options::Global,
 };
 use iosdb_client::{LeaseId, MemberError, MemberErrors, Store, driver::ask};
-use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
+use iosdb_config::{ClusterFile, ConfigError};
 use iosdb_core::{
     Span,
     client::ClientOptions,
     message::{Body, ClientRequest},
 };
 use iosdb_net::names;
-use iosdb_store::ProgramName;
-use std::{
-    net::{Ipv4Addr, SocketAddr, TcpStream},
-    time::Duration,
+use iosdb_operator::{
+    Cluster,
+    access::{PLAINTEXT_ADVICE, TLS_ADVICE},
 };
+use iosdb_store::ProgramName;
+use std::net::SocketAddr;
 
-/// Connect timeout for a local port.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Timeout for probing whether a member answers at an address.
-const PROBE_TIMEOUT: Span = Span::millis(250);
 /// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
@@ -57,57 +53,24 @@ pub fn client_name(process: Option<u32>) -> String {
     ProgramName { program: "ios", process, login: Some(&login), host: system.nodename().to_str().ok() }.to_string()
 }
 
+impl Global {
+    /// The cluster given on the command line.
+    pub fn cluster(&self) -> Cluster {
+        Cluster { endpoints: self.endpoints.clone(), config: self.config.clone(), tls: tls(), timeout: self.timeout }
+    }
+}
+
 /// Client addresses as `host:port`: from `--endpoints`, the configuration file, or the default ports of this machine.
 pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
-    match &global.config {
-        _ if !global.endpoints.is_empty() => Ok(global.endpoints.clone()),
-        None => Ok(local_endpoints()),
-        Some(path) => Ok(ClusterFile::load(path)?.members.into_iter().map(|member| member.client).collect()),
-    }
-}
-
-/// The endpoints on the default client ports of this machine. They belong to a single member, or to the members that
-/// `ios dev` started.
-fn local_endpoints() -> Vec<String> {
-    let all: Vec<SocketAddr> =
-        (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
-    let is_listening = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-    let listening: Vec<String> = all.iter().filter(is_listening).map(SocketAddr::to_string).collect();
-    match listening.len() {
-        // The member may still be starting, and the client tries until its timeout.
-        0 => vec![all[0].to_string()],
-        1 => listening,
-        _ => members_among(listening),
-    }
-}
-
-/// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen on
-/// these ports too. Their addresses must be left out: the client would take them for members that are down, and would
-/// then refuse to use a one-member cluster (see `core/src/client/cluster.rs`).
-fn members_among(listening: Vec<String>) -> Vec<String> {
-    let is_member =
-        |address: &String| ask(at(address.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
-    let answers: Vec<bool> = std::thread::scope(|scope| {
-        let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
-    });
-    let members = listening.iter().zip(answers).filter(|(_, answered)| *answered).map(|(address, _)| address.clone());
-    let members: Vec<String> = members.collect();
-    if members.is_empty() { listening } else { members }
+    Ok(global.cluster().addresses()?)
 }
 
 fn advice(cause: Cause) -> Option<&'static str> {
     match cause {
-        Cause::Tls => Some(client_tls::ADVICE),
-        Cause::PlaintextPassword => Some(login::PLAINTEXT_ADVICE),
+        Cause::Tls => Some(TLS_ADVICE),
+        Cause::PlaintextPassword => Some(PLAINTEXT_ADVICE),
         _ => None,
     }
-}
-
-/// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
-/// down.
-pub fn access_advice(error: &MemberError) -> Option<&'static str> {
-    if error.is_denial() { Some(login::DENIAL_ADVICE) } else { advice(Cause::of(error)?) }
 }
 
 /// Appends advice about TLS to the message of a command that has failed.
@@ -121,7 +84,7 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
 /// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &String| {
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
         let error = MemberError::from(answer.err()?);
         error.is_permanent().then(|| (endpoint.clone(), error))
     };
@@ -176,31 +139,4 @@ pub fn explain_timeout(store: &Store, mut error: CommandError) -> CommandError {
 pub fn with_connection_errors(mut error: CommandError, errors: &MemberErrors) -> CommandError {
     error.message.extend(errors.lines().map(|line| format!("; {line}")));
     error.caused_by(errors.errors())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use iosdb_core::{message::ClientResponse, wire::Encoder};
-    use std::{
-        io::{Read, Write},
-        net::TcpListener,
-    };
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "a thread imitates a member")]
-    fn other_programs_on_the_default_ports_are_left_out() {
-        let [member, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [member_address, other_address] =
-            [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
-        assert_eq!(members_among(vec![other_address.clone()]).len(), 1, "a silent port may be a hung member");
-        let answering = std::thread::spawn(move || {
-            let (mut socket, _) = member.accept().unwrap();
-            let _ = socket.read(&mut [0; 64]).unwrap();
-            let answer = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
-            socket.write_all(&answer).unwrap();
-        });
-        assert_eq!(members_among(vec![other_address, member_address.clone()]), [member_address]);
-        answering.join().unwrap();
-    }
 }

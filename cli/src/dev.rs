@@ -9,7 +9,6 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     output::{line, notice},
-    serve_command::ServeCommand,
     signals, temp_dir,
 };
 use clap::Args;
@@ -23,6 +22,7 @@ use iosdb_config::{
 };
 use iosdb_core::{NodeId, Span};
 use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
+use iosdb_operator::serve_command::ServeCommand;
 use iosdb_server::{Directory, DirectoryError, Owner};
 use rustix::process::Pid;
 use std::{

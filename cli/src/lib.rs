@@ -16,7 +16,6 @@ mod systemd;
 mod manual;
 mod children;
 pub mod signals;
-mod serve_command;
 pub mod temp_dir;
 mod temporary;
 mod durable;
@@ -29,8 +28,6 @@ mod usage;
 mod health;
 mod doctor;
 mod security_checks;
-mod diagnosis;
-mod members;
 pub mod bench;
 mod quorum;
 mod inspect;
@@ -45,7 +42,6 @@ mod transfer;
 mod leader;
 mod cluster;
 mod member;
-mod new_disk;
 mod recover;
 mod login;
 mod moment;
@@ -110,7 +106,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     match command {
         Command::Init(arguments) => serve::init(&global, &arguments),
-        Command::Serve(serve) => serve::serve(&global, &serve, doctor::examine),
+        Command::Serve(serve) => serve::serve(&global, &serve),
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),

@@ -10,14 +10,6 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
-/// The hint for the error that a password would be sent in plaintext.
-pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
-    network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
-
-/// The hint for a denied status or report request.
-pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator if you are \
-    replacing a disk. To log in, set IOS_USER and IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
-
 #[derive(Args, Clone)]
 pub struct LoginOptions {
     /// Log in as this user. On a terminal, ios prompts for the password if none is given

@@ -2,20 +2,20 @@
 
 use crate::{
     address_checks::check_change,
-    client_tls::{at, tls},
-    cluster::{operator, print_epoch},
+    cluster::print_epoch,
     exit::{CommandError, Exit},
-    members::ask_all,
     options::{Format, Global, address, node},
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use iosdb_client::{ChangeError, EditOutcome, MemberError, Operator, driver::ask_status};
 use iosdb_core::{
-    Addresses, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
+    Addresses, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
 };
-use iosdb_net::clock::Clock;
-use std::{collections::BTreeMap, fmt::Display};
+use iosdb_operator::{
+    edits::{describe, short_nonce},
+    members::ask_all,
+};
+use std::collections::BTreeMap;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
@@ -95,15 +95,16 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let outcome = operator(global)?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
-        // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced, because
-        // the cluster needs the new disk to regain its redundancy.
-        Err(why) if is_forced || !edit.replace.is_empty() => {
-            notice(format_args!("warning: {why}"));
-            Ok(())
-        }
-        checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
-    })?;
+    let outcome =
+        global.cluster().operator()?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
+            // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced, because
+            // the cluster needs the new disk to regain its redundancy.
+            Err(why) if is_forced || !edit.replace.is_empty() => {
+                notice(format_args!("warning: {why}"));
+                Ok(())
+            }
+            checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+        })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &outcome.after;
         let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
@@ -129,37 +130,6 @@ impl Members {
     }
 }
 
-/// One line of output for each member that `edit` affects.
-pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
-    let affected = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
-    let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
-        (None, None) => format!("{id} is not a member"),
-        (None, Some(new)) => format!("{id} is a member now, with disk {}", short_nonce(new.nonce)),
-        (Some(_), None) if before.leader == Some(id) => {
-            format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
-        }
-        (Some(_), None) => format!("{id} is removed; it stops, and its directory may be deleted"),
-        (Some(old), Some(new)) if old.nonce != new.nonce => {
-            format!(
-                "{id}: disk {} replaces disk {}, which may be destroyed",
-                short_nonce(new.nonce),
-                short_nonce(old.nonce)
-            )
-        }
-        (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
-        (Some(_), Some(RosterDisk { addresses, .. })) => {
-            format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
-        }
-    };
-    affected.iter().map(sentence).collect()
-}
-
-/// The last eight hexadecimal digits of a disk's nonce (its random id). The first digits would not do, because they are
-/// the same on all disks of a restored cluster.
-pub fn short_nonce(nonce: DiskNonce) -> String {
-    format!("{:08x}", nonce.0 as u32)
-}
-
 // ---- The list.
 
 /// One disk in the list.
@@ -172,8 +142,8 @@ struct Row<'a> {
 }
 
 fn list(global: &Global) -> Result<Exit, CommandError> {
-    let roster = operator(global)?.roster()?;
-    let members = ask_all(global)?;
+    let roster = global.cluster().operator()?.roster()?;
+    let members = ask_all(&global.cluster())?;
     let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(&roster, &commit_indexes);
@@ -224,50 +194,5 @@ impl Row<'_> {
             "id": self.id.0, "disk": nonce.to_string(), "role": self.role, "peer": peer, "client": client, "etcd": etcd,
             "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
         })
-    }
-}
-
-// ---- Joining.
-
-fn cannot_join(endpoint: &str, why: impl Display) -> CommandError {
-    CommandError::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"))
-}
-
-/// Fetches the cluster's roster from `endpoint`, the value of `--join`.
-pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> {
-    let mut clock = Clock::default();
-    let deadline = clock.now() + timeout;
-    loop {
-        match Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster()) {
-            // A busy member may need longer than one attempt (1 s) to verify the password. The member caches the
-            // result, so a retry can succeed.
-            Err(ChangeError::Unreachable(why))
-                if why.errors().any(|error| matches!(error, MemberError::TimedOut)) && clock.now() < deadline => {}
-            Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, &why).caused_by(why.errors())),
-            result => return Ok(result?),
-        }
-    }
-}
-
-/// Like [`roster_at`], but fails if a process with this id is already running.
-pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, CommandError> {
-    let roster = roster_at(endpoint, timeout)?;
-    let status =
-        ask_status(at(endpoint), timeout).map_err(|error| cannot_join(endpoint, &error).caused_by([&error]))?;
-    if status.reachable.contains(&id) || roster.learners.contains_key(&id) {
-        let why = format!("{id} still runs, with another data directory; stop it first");
-        return Err(CommandError::new(Exit::NotDone, why));
-    }
-    Ok(roster)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn short_nonces_differ_in_a_restored_cluster() {
-        let origin = 0xff29_80ec_0000_0000 << 64;
-        assert_eq!([1, 0xabc].map(|random| short_nonce(DiskNonce(origin | random))), ["00000001", "00000abc"]);
     }
 }

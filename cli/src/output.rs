@@ -6,11 +6,12 @@
 //! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
 //! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes.
 
+pub use iosdb_operator::diagnosis::format_span;
+
 use crate::{
     exit::{CommandError, Exit},
     nonblocking_output,
 };
-use iosdb_core::Span;
 use std::{
     borrow::Cow,
     fmt::Display,
@@ -106,16 +107,6 @@ pub fn line(text: impl Display) -> Result<(), CommandError> {
     data(format!("{text}\n").as_bytes())
 }
 
-/// Formats a duration compactly, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
-pub fn format_span(length: Span) -> String {
-    let us = length.0.div_ceil(1000);
-    match us {
-        0..1000 => format!("{us}us"),
-        1000..1_000_000 => format!("{:.1}ms", us as f64 / 1e3),
-        _ => format!("{:.1}s", us as f64 / 1e6),
-    }
-}
-
 /// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
 pub fn notice(text: impl Display) {
     let line = format!("{text}\n");
@@ -173,11 +164,5 @@ mod tests {
         let key = "k".repeat(70_000);
         let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
         assert_eq!(columns(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
-    }
-
-    #[test]
-    fn durations_are_formatted_compactly() {
-        let formatted = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_span(Span(ns)));
-        assert_eq!(formatted, ["0us", "32us", "2.0ms", "98.9ms", "3.0s"]);
     }
 }

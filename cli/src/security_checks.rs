@@ -6,7 +6,6 @@
 
 use crate::{
     exit::{CommandError, Exit},
-    members::{PolledMember, ask_all},
     options::{Format, Global},
     output::{columns, data, line},
     users,
@@ -21,6 +20,7 @@ use iosdb_core::{
     message::{Body, ClientRequest},
 };
 use iosdb_net::tls::{Certificates, share_authority};
+use iosdb_operator::members::{PolledMember, ask_all};
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
@@ -55,7 +55,8 @@ type Check = (&'static str, &'static str, Verdict);
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let no_file =
         || CommandError::new(Exit::Usage, "--security checks all addresses of the members: add --config FILE");
-    let (file, polled) = (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(global)?);
+    let (file, polled) =
+        (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(&global.cluster())?);
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];

@@ -2,14 +2,12 @@
 
 use crate::{
     address_checks, allocator,
+    client_tls::tls,
     connection::file,
     exit::{CommandError, Exit},
-    member,
-    new_disk::{self, NewDisk},
     nonblocking_output,
     options::{Global, MemberArguments, Serve},
     output::notice,
-    serve_command::{ServeCommand, systemctl},
     signals, systemd,
 };
 use iosdb_config::{
@@ -17,10 +15,14 @@ use iosdb_config::{
     shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
 };
 use iosdb_core::{Fault, NodeId};
-use iosdb_net::ListenError;
-use iosdb_server::{
-    ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper, overview::Doctor,
+use iosdb_net::{ListenError, tls::TlsMode};
+use iosdb_operator::{
+    access::TLS_ADVICE,
+    doctor,
+    new_disk::{self, AwaitError, JoinError, NewDisk},
+    serve_command::{ServeCommand, systemctl},
 };
+use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -58,7 +60,7 @@ pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerErr
 }
 
 /// Runs a member until shutdown or a fatal fault.
-pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, CommandError> {
+pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let mut file = file(global)?;
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
@@ -75,21 +77,18 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     let data = data(&serve.member, id);
     let (config, log) = (global.config.as_deref(), global.log.as_deref());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
-    new_disk::check_options(global, serve, &file, &command)?;
+    check_replace_options(global, serve, &file, &command)?;
     let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
     Directory::check_owner(&data).map_err(directory_error)?;
     let join_endpoint = match (&serve.join, file.replace) {
-        (None, Replace::Auto) => {
-            let explain = |error| start_error(error, &file, &command);
-            new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command, explain)?
-        }
+        (None, Replace::Auto) => await_cluster(global, &file, &command)?,
         (given, _) => given.clone(),
     };
     let is_new = (serve.init || join_endpoint.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
     if is_new {
         let formatted = match &join_endpoint {
             Some(endpoint) => {
-                let roster = member::roster_to_join(endpoint, id, global.timeout)?;
+                let roster = new_disk::roster_to_join(&global.cluster(), endpoint, id)?;
                 file.add_members(id, &roster);
                 iosdb_server::format_to_join(&data, id, &file.configuration, &roster)
             }
@@ -102,7 +101,7 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
     } else if let Some(endpoint) = join_endpoint.filter(|_| Directory::is_joining(&data)) {
         // The roster (the list of members) is fetched again, because the log on this disk may not contain the members'
         // current addresses yet.
-        match member::roster_at(&endpoint, global.timeout) {
+        match new_disk::roster_at(&global.cluster(), &endpoint) {
             Ok(roster) => file.add_members(id, &roster),
             Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
         }
@@ -117,16 +116,73 @@ pub fn serve(global: &Global, serve: &Serve, doctor: Doctor) -> Result<Exit, Com
         // treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
-    let server = Server::start_with_doctor(config, empty_store(&file), doctor);
+    let server = Server::start_with_doctor(config, empty_store(&file), doctor::examine);
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     systemd::notify_ready(&format!("{id} has read its data and listens"));
     spawn_thread("free memory", allocator::return_free_memory)?;
-    if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
+    if let Some(disk) = NewDisk::of(&global.cluster(), &file, id, &data, serve.replace) {
         spawn_thread("new disk", move || disk.become_voter())?;
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_code_of(end, &file, &command)
+}
+
+/// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
+/// if the members require them. The check applies even if the data directory is not empty now.
+fn check_replace_options(
+    global: &Global,
+    serve: &Serve,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+) -> Result<(), CommandError> {
+    if file.replace != Replace::Auto {
+        return Ok(());
+    }
+    if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
+        && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
+    {
+        let why = format!(
+            "with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_ADVICE}"
+        );
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    if !serve.init {
+        return Ok(());
+    }
+    let why = format!(
+        "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
+         lost disk. Remove --init. To bootstrap a new cluster, run this once: {}",
+        command.init_text()
+    );
+    Err(CommandError::new(Exit::Usage, why))
+}
+
+fn await_cluster(
+    global: &Global,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+) -> Result<Option<String>, CommandError> {
+    let config = config_of(file, command.id, command.data.to_owned());
+    let notify =
+        || systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
+    new_disk::await_cluster(&global.cluster(), &config, command, notify).map_err(|error| match error {
+        AwaitError::Config(error) => error.into(),
+        AwaitError::Directory(error) => CommandError::server(ServerError::Directory(error)),
+        AwaitError::Ports(error) => start_error(error, file, command),
+    })
+}
+
+impl From<JoinError> for CommandError {
+    fn from(error: JoinError) -> Self {
+        let message = error.to_string();
+        match error {
+            JoinError::Unreachable { why, .. } => Self::new(Exit::Unreachable, message).caused_by(why.errors()),
+            JoinError::NoStatus { why, .. } => Self::new(Exit::Unreachable, message).caused_by([&why]),
+            JoinError::NoRoster(error) => error.into(),
+            JoinError::StillRuns(_) => Self::new(Exit::NotDone, message),
+        }
+    }
 }
 
 /// The exit code of a member that has ended. If the member has failed, returns its error with a suggested command.
@@ -142,7 +198,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
-            error.message.extend(new_disk::advice::for_fault(&fault, file, command));
+            error.message.extend(new_disk::advice::for_fault(&fault, file, command, tls()));
             Err(error)
         }
         End::Poll(error) => Err(CommandError::system("wait for events", error)),
@@ -193,7 +249,8 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice = new_disk::advice::for_start_error(&error, file, command).or_else(|| ownership_advice(&error, command));
+    let advice =
+        new_disk::advice::for_start_error(&error, file, command, tls()).or_else(|| ownership_advice(&error, command));
     let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
     let mut error = CommandError::server(error);
     if is_unformatted && command.config.is_none() {

@@ -1,17 +1,19 @@
 //! `ios status`: a table of all members, followed by the first problem of each member.
 
 use crate::{
-    diagnosis::{Finding, diagnose},
     exit::{CommandError, Exit},
-    members::{PolledMember, ask_all, statuses},
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
 use iosdb_core::{Index, message::Report};
+use iosdb_operator::{
+    diagnosis::{Finding, diagnose},
+    members::{PolledMember, ask_all, statuses},
+};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let members = ask_all(global)?;
+    let members = ask_all(&global.cluster())?;
     let findings = diagnose(&members);
     let report = StatusReport { members: &members, findings: &findings };
     match global.output.unwrap_or(Format::Table) {
@@ -167,9 +169,9 @@ impl StatusReport<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::sample::{member, silent};
     use expect_test::expect;
     use iosdb_core::{NodeId, View};
+    use iosdb_operator::sample::{member, silent};
 
     fn exit_code(members: &[PolledMember]) -> Exit {
         exit_code_of(members, &diagnose(members))

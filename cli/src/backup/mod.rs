@@ -27,7 +27,6 @@ use crate::{
     client_tls::{at, tls},
     connection::{endpoints, explain_timeout, with_store},
     exit::{CommandError, Exit},
-    members::{self, PolledMember},
     options::{Format, Global},
     output::notice,
     temporary,
@@ -42,6 +41,7 @@ use iosdb_core::{
     service::SnapshotError,
 };
 use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_operator::members::{self, PolledMember};
 use iosdb_store::{
     Operation, Transaction,
     archive::{BackupRequest, Object, Point},
@@ -275,7 +275,7 @@ fn current_revision(global: &Global) -> Result<Revision, CommandError> {
 /// index.
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
-    let members = members::ask_all(global)?;
+    let members = members::ask_all(&global.cluster())?;
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
     if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
         let why = format!("no backup was taken: {why}. A backup needs the role ios:backup");

@@ -12,11 +12,11 @@ use crate::{
     options::Global,
     output::notice,
     serve::{data, member_id, write_for_owner},
-    serve_command::ServeCommand,
 };
 use iosdb_config::Listen;
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_net::clock::unix_ns;
+use iosdb_operator::serve_command::ServeCommand;
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::utc;
 use std::{net::TcpStream, time::Duration};

@@ -8,14 +8,12 @@
 //! existing data, and the new cluster can have any size. [`iosdb_core::recover`] determines whether any acknowledged
 //! write is lost, and up to which index the log is known for certain.
 
-pub mod advice;
 pub mod arguments;
 
 use crate::{
     backup::{file, target::Target},
     connection,
     exit::{CommandError, Exit},
-    members::{self, PolledMember, leader_of},
     options::{Format, Global},
     output::{columns, line, notice},
     serve::{empty_store, write_for_owner},
@@ -27,6 +25,7 @@ use iosdb_core::{
     journal::{Identity, JournalError},
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
+use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
 use iosdb_server::{Directory, ServerError};
 use iosdb_store::{
     Store,
@@ -58,7 +57,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         return Err(CommandError::new(Exit::Usage, message));
     };
     ensure_members_listed(global, &identity)?;
-    let members = members::ask_all(global)?;
+    let members = members::ask_all(&global.cluster())?;
     if let Some(why) = members.iter().find_map(PolledMember::access_error) {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
     }
@@ -210,11 +209,6 @@ fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<u64>) -> Vec
     ]
 }
 
-/// Member names separated by commas, for use in a sentence or an option.
-fn member_names(nodes: NodeSet) -> String {
-    nodes.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",")
-}
-
 // ---- Building.
 
 fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
@@ -281,7 +275,7 @@ fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missin
 
 /// Fails if a member of the old cluster might still be running.
 fn ensure_cluster_is_down(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
-    for member in members::ask_all(global)? {
+    for member in members::ask_all(&global.cluster())? {
         let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
         // A hung member accepts connections without answering, so that counts as running too.
         if is_of_cluster || member.answer.is_err() && member.is_connected {

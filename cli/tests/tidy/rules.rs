@@ -270,6 +270,7 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-client" => &["core", "store", "net"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
         "iosdb-config" => &["core", "store", "net", "gateway", "server"],
+        "iosdb-operator" => &["core", "net", "client", "server", "config"],
         "iosdb-sim" => &["core", "store", "checker", "gateway", "proof"],
         "sim" => &["core", "store", "checker", "sim"],
         // Programs and tests may use every library.

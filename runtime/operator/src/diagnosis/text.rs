@@ -2,6 +2,7 @@
 
 use super::Finding;
 use crate::members::PolledMember;
+use iosdb_core::Span;
 
 impl Finding {
     /// Several lines for people: the member, the problem, the next step and its commands.
@@ -44,5 +45,26 @@ impl Finding {
             None => "cluster".to_owned(),
             Some(member) => format!("{} at {}", member.name(), member.endpoint),
         }
+    }
+}
+
+/// Formats a duration compactly, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
+pub fn format_span(length: Span) -> String {
+    let us = length.0.div_ceil(1000);
+    match us {
+        0..1000 => format!("{us}us"),
+        1000..1_000_000 => format!("{:.1}ms", us as f64 / 1e3),
+        _ => format!("{:.1}s", us as f64 / 1e6),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_formatted_compactly() {
+        let formatted = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_span(Span(ns)));
+        assert_eq!(formatted, ["0us", "32us", "2.0ms", "98.9ms", "3.0s"]);
     }
 }

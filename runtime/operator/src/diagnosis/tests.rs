@@ -1,9 +1,7 @@
 //! Tests that each check detects its problem, and that a healthy cluster has no findings.
 
-use super::{
-    sample::{member, silent},
-    *,
-};
+use super::*;
+use crate::sample::{member, silent};
 use iosdb_core::{ClusterId, Index, NodeId, View, message::Utilization};
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -43,7 +41,7 @@ fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() 
         ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).map(Check::name).chain([MEMBER_DOWN]).collect();
     assert!(conditions::ALL.iter().all(|condition| names.contains(&condition.name)));
     for name in names {
-        assert!(include_str!("../../../deploy/alerts.yml").contains(&format!("runbook.md#{name}\n")), "{name}");
+        assert!(include_str!("../../../../deploy/alerts.yml").contains(&format!("runbook.md#{name}\n")), "{name}");
     }
 }
 

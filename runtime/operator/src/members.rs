@@ -1,21 +1,16 @@
 //! Collects the reports of all members, for `ios status`, `ios health` and `ios doctor`.
 
-use crate::{
-    client_tls::at,
-    connection::{access_advice, endpoints},
-    exit::CommandError,
-    options::Global,
-};
+use crate::{Cluster, access::access_advice};
 use iosdb_client::{
     MemberError,
     driver::{AskError, ask},
 };
 use iosdb_config::{
-    ClusterFile,
+    ClusterFile, ConfigError,
     shell_commands::{as_user, is_service, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, Span, Time,
+    ClusterId, Epoch, NodeId, NodeSet, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
 };
 use iosdb_net::{
@@ -90,14 +85,13 @@ impl StartInfo {
     }
 }
 
-/// Asks all members for their reports: first at the endpoints given on the command line, then at any other addresses
+/// Asks all members for their reports: first at the endpoints of `cluster`, then at any other addresses
 /// found in those reports.
-pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
-    let endpoints = endpoints(global)?;
-    let timeout = global.timeout.min(REPORT_TIMEOUT);
-    let mut members = ask_each(endpoints, timeout);
+pub fn ask_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
+    let endpoints = cluster.addresses()?;
+    let mut members = ask_each(endpoints, cluster);
     let more_endpoints = unasked_addresses(&members);
-    members.extend(ask_each(more_endpoints, timeout));
+    members.extend(ask_each(more_endpoints, cluster));
     let known_addresses: Vec<(NodeId, String)> =
         addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
@@ -112,7 +106,7 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
         members.retain(|member| member.node.is_some());
     }
     if responders.is_empty()
-        && let Some(file) = global.config.as_deref().and_then(|path| ClusterFile::load(path).ok())
+        && let Some(file) = cluster.config.as_deref().and_then(|path| ClusterFile::load(path).ok())
     {
         for member in &mut members {
             member.node = file.members.iter().find(|listed| listed.client == member.endpoint).map(|listed| listed.id);
@@ -182,19 +176,20 @@ fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
 }
 
 /// Asks all endpoints at the same time, each from its own thread.
-fn ask_each(endpoints: Vec<String>, timeout: Span) -> Vec<PolledMember> {
+fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
         let threads: Vec<_> =
-            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, timeout))).collect();
+            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, cluster))).collect();
         threads.into_iter().map(|thread| thread.join().expect("polling a member does not panic")).collect()
     })
 }
 
 impl PolledMember {
-    fn ask(endpoint: String, timeout: Span) -> Self {
+    fn ask(endpoint: String, cluster: &Cluster) -> Self {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(1, Admin::Report), timeout);
+        let timeout = cluster.timeout.min(REPORT_TIMEOUT);
+        let answer = ask(cluster.at(&endpoint), &ClientRequest::new(1, Admin::Report), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
@@ -231,8 +226,8 @@ impl PolledMember {
     }
 
     /// Asks this member for a fresh report.
-    pub fn ask_again(&self, global: &Global) -> Self {
-        Self::ask(self.endpoint.clone(), global.timeout.min(REPORT_TIMEOUT))
+    pub fn ask_again(&self, cluster: &Cluster) -> Self {
+        Self::ask(self.endpoint.clone(), cluster)
     }
 
     /// The text " on its machine, NAME", to be appended to advice. Empty if the member runs on this machine.
@@ -275,4 +270,9 @@ pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
     leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
+}
+
+/// Member names separated by commas, for use in a sentence or an option.
+pub fn member_names(nodes: NodeSet) -> String {
+    nodes.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -42,6 +42,16 @@ impl Observation {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum NotSilent {
+    #[error("the old disk is connected to {0}")]
+    ConnectedTo(NodeId),
+    #[error("no quorum of the other members answers; see `ios doctor`")]
+    NoQuorum,
+    #[error("the old disk must stay silent for {0} from now on (`replace_after`)")]
+    TooShort(Span),
+}
+
 #[derive(Default)]
 pub struct Silence {
     /// The times of the first and the latest observation in the current unbroken series of [`Observation::Silent`].
@@ -51,16 +61,15 @@ pub struct Silence {
 impl Silence {
     /// Records an observation. Succeeds once the silence has lasted for `timeout`. Until then, the error gives the
     /// reason to keep waiting.
-    pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
+    pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), NotSilent> {
         let period = self.silent_period.take().filter(|(_, latest)| now.since(*latest) <= OBSERVATION_GAP_MAX);
         match observation {
-            Observation::ConnectedTo(other) => Err(format!("the old disk is connected to {other}")),
-            Observation::NoQuorum => Err("no quorum of the other members answers; see `ios doctor`".to_owned()),
+            Observation::ConnectedTo(other) => Err(NotSilent::ConnectedTo(other)),
+            Observation::NoQuorum => Err(NotSilent::NoQuorum),
             Observation::Silent => {
                 let first = period.map_or(now, |(first, _)| first);
                 self.silent_period = Some((first, now));
-                let reason = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
-                if now.since(first) >= timeout { Ok(()) } else { Err(reason()) }
+                if now.since(first) >= timeout { Ok(()) } else { Err(NotSilent::TooShort(timeout)) }
             }
         }
     }
@@ -69,7 +78,7 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::{Observation::*, *};
-    use crate::diagnosis::sample::member;
+    use crate::sample::member;
     use iosdb_config::ClusterFile;
     use iosdb_core::ClusterId;
 

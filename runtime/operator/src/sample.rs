@@ -1,6 +1,9 @@
 //! Test fixtures: the members of a healthy two-member cluster. A test can modify their reports.
 
-use crate::members::{PolledMember, StartInfo};
+use crate::{
+    Cluster,
+    members::{PolledMember, StartInfo},
+};
 use iosdb_core::{
     ClusterId, Incarnation, Index, NodeId, Revision, Span, Time, View,
     message::{Host, Launch, Report, Role, Status, Utilization},
@@ -87,4 +90,8 @@ pub fn silent(id: u8) -> PolledMember {
         is_connected: false,
         start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
     }
+}
+
+pub fn cluster() -> Cluster {
+    Cluster { endpoints: vec![endpoint(0), endpoint(1)], config: None, tls: None, timeout: Span::secs(1) }
 }

@@ -1,11 +1,11 @@
 //! Builds the complete command that replaces a disk, for the error messages of `ios serve`. The core reports the fault,
 //! but cannot build the command, because it knows neither paths nor addresses.
 
-use crate::{
-    client_tls::at,
-    serve_command::{ServeCommand, systemctl},
+use crate::serve_command::{ServeCommand, systemctl};
+use iosdb_client::{
+    Tls,
+    driver::{Target, ask_status},
 };
-use iosdb_client::driver::ask_status;
 use iosdb_config::{
     ClusterFile, Replace,
     shell_commands::{absolute_text, quoted},
@@ -26,7 +26,12 @@ enum Leftovers {
 }
 
 /// Lines to append to the error of a member that fails to start, if a new disk or a recovery would help.
-pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+pub fn for_start_error(
+    error: &ServerError,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+    tls: Option<Tls>,
+) -> Option<String> {
     let leftovers = match error {
         ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
         ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_member_file(found) => Leftovers::Files,
@@ -38,7 +43,7 @@ pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeC
                       it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
         return Some(advice.to_owned());
     }
-    replacement_advice(leftovers, file, command)
+    replacement_advice(leftovers, file, command, tls)
 }
 
 /// Whether this error means damage that cannot be repaired from the other members.
@@ -70,20 +75,26 @@ fn is_member_file(name: &str) -> bool {
 }
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
-pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
     match fault {
         Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
-        | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command),
+        | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command, tls),
         Fault::Refused { .. } | Fault::Removed { .. } => None,
     }
 }
 
 /// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
-fn replacement_advice(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+fn replacement_advice(
+    leftovers: Leftovers,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+    tls: Option<Tls>,
+) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
-    let running_address = others.clone().find(|address| ask_status(at(address.as_str()), STATUS_TIMEOUT).is_ok());
+    let at = |address: &str| Target { address: address.into(), tls: tls.clone() };
+    let running_address = others.clone().find(|address| ask_status(at(address), STATUS_TIMEOUT).is_ok());
     let endpoint = quoted(running_address.or(others.next())?);
     let (condition, join_command) = match systemctl("restart") {
         Some(restart) => (service_condition(file.replace), restart),

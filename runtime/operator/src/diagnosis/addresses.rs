@@ -4,7 +4,7 @@ use super::{
     Diagnosis, Subject,
     advice::{Advice, restart, start},
 };
-use crate::{connection::access_advice, members::PolledMember};
+use crate::{access::access_advice, members::PolledMember};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{NodeId, message::Report};
 use iosdb_server::conditions::LISTENS_ON_LOOPBACK;

@@ -1,18 +1,16 @@
 //! The advice of `ios doctor` for a cluster that has permanently lost its quorum.
 
-use super::member_names;
 use crate::{
-    cluster::in_force,
+    Cluster,
     diagnosis::Finding,
-    members::{PolledMember, StartInfo},
-    options::Global,
+    members::{PolledMember, StartInfo, member_names},
 };
 use iosdb_config::shell_commands::{program, quoted};
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone.
 /// Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
-pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
+pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
@@ -24,7 +22,7 @@ pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding>
     if lost_members.is_empty() || members.iter().any(runs_without_directory) {
         return None;
     }
-    let configuration = Configuration::new(in_force(global).ok()?.draft).ok()?;
+    let configuration = Configuration::new(cluster.in_force().ok()?.draft).ok()?;
     let quorums = configuration.quorums();
     let remaining_members = quorums.members().difference(lost_members);
     let is_quorum_lost = !quorums.has_phase1_quorum(remaining_members) || !quorums.has_phase2_quorum(remaining_members);
@@ -69,7 +67,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::sample::{member, silent};
+    use crate::sample::{member, silent};
     use iosdb_core::NodeId;
 
     #[test]

@@ -9,10 +9,9 @@ mod advice;
 mod remedies;
 mod text;
 
-use crate::{
-    members::{NoReport, PolledMember, leader_of, statuses},
-    output::format_span,
-};
+pub use text::format_span;
+
+use crate::members::{NoReport, PolledMember, leader_of, statuses};
 use Check::{CrossMember, Local};
 use advice::{Advice, replace, replace_inline, restart, start};
 use iosdb_client::MemberError;
@@ -388,7 +387,5 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))
 }
 
-#[cfg(test)]
-pub mod sample;
 #[cfg(test)]
 mod tests;

@@ -10,28 +10,27 @@
 //! `ios member replace`. The wait for `replace_after` only gives the old disk time to come back.
 
 pub mod advice;
+mod join;
 mod silence;
 
+pub use join::{JoinError, roster_at, roster_to_join};
+
 use crate::{
-    client_tls::{ADVICE, at, tls},
-    cluster::{edit, in_force},
-    connection::access_advice,
-    exit::{CommandError, Exit},
-    member::describe,
+    Cluster, ClusterError,
+    access::access_advice,
+    edits::describe,
     members::{PolledMember, ask_all, leader, statuses},
-    options::{Global, Serve},
     serve_command::ServeCommand,
-    systemd,
 };
 use iosdb_client::driver::ask_status;
-use iosdb_config::{ClusterFile, Replace};
+use iosdb_config::{ClusterFile, ConfigError, Replace};
 use iosdb_core::{
-    Configuration, Edit, NodeId, NodeSet, Span,
+    Configuration, ConfigurationError, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
 };
-use iosdb_net::{clock::Clock, tls::TlsMode};
-use iosdb_server::{Directory, ServerConfig, ServerError};
-use silence::{Observation, Silence};
+use iosdb_net::clock::Clock;
+use iosdb_server::{Directory, DirectoryError, ServerConfig, ServerError};
+use silence::{NotSilent, Observation, Silence};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -44,51 +43,46 @@ const POLL_INTERVAL: Span = Span::millis(500);
 const NOT_ADMITTED: &str = "this disk waits for a link to a member. If this host is new, then on every other member, \
     add this member's id and host to the file named by `admitted` in [tls]";
 
-/// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
-/// if the members require them. The check applies even if the data directory is not empty now.
-pub fn check_options(
-    global: &Global,
-    serve: &Serve,
-    file: &ClusterFile,
-    command: &ServeCommand<'_>,
-) -> Result<(), CommandError> {
-    if file.replace != Replace::Auto {
-        return Ok(());
-    }
-    if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
-        && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
-    {
-        let why =
-            format!("with replace = \"auto\", a member that has lost its disk asks the others as a client: {ADVICE}");
-        return Err(CommandError::new(Exit::Usage, why));
-    }
-    if !serve.init {
-        return Ok(());
-    }
-    let why = format!(
-        "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
-         lost disk. Remove --init. To bootstrap a new cluster, run this once: {}",
-        command.init_text()
-    );
-    Err(CommandError::new(Exit::Usage, why))
+/// Why a member cannot wait for a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum AwaitError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The ports for health probes cannot be opened.
+    #[error(transparent)]
+    Ports(#[from] ServerError),
+}
+
+/// Why a new disk is not a voter yet.
+#[derive(Debug, thiserror::Error)]
+enum NoVote {
+    #[error("{0} is not a member; `ios member add {id}` adds it", id = .0.0)]
+    NotAMember(NodeId),
+    #[error(transparent)]
+    NotSilent(#[from] NotSilent),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Configuration(#[from] ConfigurationError),
 }
 
 /// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
 /// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`. The member
-/// answers health probes during the wait. If it cannot open its ports for them, `explain` builds the error.
+/// answers health probes during the wait. `on_wait` is called once its ports are open for them.
 pub fn await_cluster(
-    global: &Global,
+    cluster: &Cluster,
     config: &ServerConfig,
     command: &ServeCommand<'_>,
-    explain: impl FnOnce(ServerError) -> CommandError,
-) -> Result<Option<String>, CommandError> {
-    let is_blank =
-        || Directory::is_blank(&config.data).map_err(|error| CommandError::server(ServerError::Directory(error)));
+    on_wait: impl FnOnce() + Send,
+) -> Result<Option<String>, AwaitError> {
+    let is_blank = || Directory::is_blank(&config.data);
     let wait = || {
-        systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
+        on_wait();
         let mut wait_log = WaitLog::default();
         while is_blank()? {
-            let members = ask_all(global)?;
+            let members = ask_all(cluster)?;
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
                 wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
@@ -109,12 +103,12 @@ pub fn await_cluster(
         }
         Ok(None)
     };
-    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(explain)? } else { Ok(None) }
+    if is_blank()? { iosdb_server::answer_probes_during(config, wait)? } else { Ok(None) }
 }
 
 /// A disk that has joined the cluster but is not a voter yet.
 pub struct NewDisk {
-    global: Global,
+    cluster: Cluster,
     id: NodeId,
     /// The address at which this process serves clients.
     address: String,
@@ -135,18 +129,18 @@ enum VoteCondition {
 
 impl NewDisk {
     /// Returns `None` unless the directory is marked as joining. It has no mark if the disk has been a voter since the
-    /// cluster's bootstrap, or has become a voter later.
-    pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
+    /// cluster's bootstrap, or has become a voter later. With `at_once`, it does not wait for the old disk.
+    pub fn of(cluster: &Cluster, file: &ClusterFile, id: NodeId, data: &Path, at_once: bool) -> Option<Self> {
         let condition = match file.replace {
-            _ if serve.replace => VoteCondition::CaughtUp,
+            _ if at_once => VoteCondition::CaughtUp,
             Replace::Auto => VoteCondition::Silence(file.replace_after),
             Replace::Manual => VoteCondition::Operator,
         };
         let member = file.member(id).expect("checked by the caller");
         // With TLS, use the advertised address: the certificate does not cover a listen address such as 0.0.0.0.
-        let address = if tls().is_some() { &member.client } else { member.client_listen_address() }.clone();
+        let address = if cluster.tls.is_some() { &member.client } else { member.client_listen_address() }.clone();
         Directory::is_joining(data).then(|| Self {
-            global: global.clone(),
+            cluster: cluster.clone(),
             id,
             address,
             data: data.to_owned(),
@@ -162,7 +156,7 @@ impl NewDisk {
         let mut was_linked = false;
         loop {
             pause(POLL_INTERVAL);
-            let own_status = match ask_status(at(self.address.as_str()), self.global.timeout) {
+            let own_status = match ask_status(self.cluster.at(&self.address), self.cluster.timeout) {
                 Ok(status) => status,
                 // The member does not answer while it is busy or stopping. The next iteration retries.
                 Err(error) => {
@@ -183,15 +177,13 @@ impl NewDisk {
                 _ => break,
             }
             let result = match self.condition {
-                _ if !own_status.members.contains(&self.id) => {
-                    Err(format!("{} is not a member; `ios member add {}` adds it", self.id, self.id.0))
-                }
+                _ if !own_status.members.contains(&self.id) => Err(NoVote::NotAMember(self.id)),
                 VoteCondition::Operator => continue,
                 VoteCondition::CaughtUp => self.request_promotion(),
                 VoteCondition::Silence(timeout) => {
                     let silence_check = self
                         .observe(&own_status)
-                        .and_then(|observation| silence.check(observation, clock.now(), timeout));
+                        .and_then(|observation| Ok(silence.check(observation, clock.now(), timeout)?));
                     silence_check.and_then(|()| self.request_promotion())
                 }
             };
@@ -204,20 +196,18 @@ impl NewDisk {
         }
     }
 
-    fn request_promotion(&self) -> Result<(), String> {
+    fn request_promotion(&self) -> Result<(), NoVote> {
         let replacement = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
-        let outcome = edit(&self.global, &replacement, false).map_err(|error| error.message)?;
+        let outcome = self.cluster.operator()?.change(&replacement, false).map_err(ClusterError::from)?;
         tracing::info!("{}", describe(&replacement, &outcome).concat());
         Ok(())
     }
 
     /// Asks the other members whether the old disk is connected to them.
-    fn observe(&self, own_status: &Status) -> Result<Observation, String> {
-        let members = ask_all(&self.global).map_err(|error| error.message)?;
-        let mut this_member_only = self.global.clone();
-        this_member_only.endpoints = vec![self.address.clone()];
-        let draft = in_force(&this_member_only).map_err(|error| error.message)?.draft;
-        let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
+    fn observe(&self, own_status: &Status) -> Result<Observation, NoVote> {
+        let members = ask_all(&self.cluster).map_err(ClusterError::from)?;
+        let this_member_only = Cluster { endpoints: vec![self.address.clone()], ..self.cluster.clone() };
+        let configuration = Configuration::new(this_member_only.in_force()?.draft)?;
         Ok(Observation::of(own_status, statuses(&members), configuration.quorums()))
     }
 }

@@ -1,0 +1,138 @@
+//! How to reach a running cluster.
+
+use iosdb_client::{
+    ChangeError, MemberError, MemberErrors, Operator, Tls,
+    driver::{Target, ask},
+};
+use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
+use iosdb_core::{
+    Span,
+    message::{Admin, Body, ClientRequest, ClientResponse, InForce},
+};
+use std::{
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    path::PathBuf,
+    time::Duration,
+};
+
+/// Connect timeout for a local port.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// Client addresses as `host:port`. May be empty: see [`Cluster::addresses`].
+    pub endpoints: Vec<String>,
+    /// The path of `ios.toml`.
+    pub config: Option<PathBuf>,
+    pub tls: Option<Tls>,
+    pub timeout: Span,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("no member answers; {0}")]
+    NoAnswer(MemberErrors),
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+}
+
+impl Cluster {
+    /// Timeout for probing whether a member answers at an address.
+    pub const PROBE_TIMEOUT: Span = Span::millis(250);
+
+    /// Client addresses: the endpoints, or else those in the configuration file, or else the default ports of this
+    /// machine. Each call looks again, so a caller that runs for long finds new members.
+    pub fn addresses(&self) -> Result<Vec<String>, ConfigError> {
+        match &self.config {
+            _ if !self.endpoints.is_empty() => Ok(self.endpoints.clone()),
+            None => Ok(self.local_endpoints()),
+            Some(path) => Ok(ClusterFile::load(path)?.members.into_iter().map(|member| member.client).collect()),
+        }
+    }
+
+    pub fn at(&self, address: &str) -> Target {
+        Target { address: address.into(), tls: self.tls.clone() }
+    }
+
+    /// A client for configuration changes.
+    pub fn operator(&self) -> Result<Operator, ClusterError> {
+        Ok(Operator::with_tls(self.addresses()?, self.timeout.into(), self.tls.clone())?)
+    }
+
+    /// Asks each member which configuration is in force, and returns the newest one.
+    pub fn in_force(&self) -> Result<InForce, ClusterError> {
+        let mut errors = MemberErrors::default();
+        let answers = self.addresses()?.into_iter().filter_map(|endpoint| {
+            let error = match ask(self.at(&endpoint), &ClientRequest::new(0, Admin::Roster), self.timeout) {
+                Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
+                Ok(other) => MemberError::from_response(other),
+                Err(error) => error.into(),
+            };
+            errors.push(&endpoint, error);
+            None
+        });
+        let newest = answers.max_by_key(|answer| answer.epoch);
+        newest.ok_or(ClusterError::NoAnswer(errors))
+    }
+
+    /// The endpoints on the default client ports of this machine. They belong to a single member, or to the members
+    /// that `ios dev` started.
+    fn local_endpoints(&self) -> Vec<String> {
+        let all: Vec<SocketAddr> =
+            (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+        let is_listening = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
+        let listening: Vec<String> = all.iter().filter(is_listening).map(SocketAddr::to_string).collect();
+        match listening.len() {
+            // The member may still be starting, and the client tries until its timeout.
+            0 => vec![all[0].to_string()],
+            1 => listening,
+            _ => self.members_among(listening),
+        }
+    }
+
+    /// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen
+    /// on these ports too. Their addresses must be left out: the client would take them for members that are down, and
+    /// would then refuse to use a one-member cluster (see `core/src/client/cluster.rs`).
+    fn members_among(&self, listening: Vec<String>) -> Vec<String> {
+        let is_member = |address: &String| {
+            ask(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
+        };
+        let answers: Vec<bool> = std::thread::scope(|scope| {
+            let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
+            threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+        });
+        let members =
+            listening.iter().zip(answers).filter(|(_, answered)| *answered).map(|(address, _)| address.clone());
+        let members: Vec<String> = members.collect();
+        if members.is_empty() { listening } else { members }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use iosdb_core::{message::ClientResponse, wire::Encoder};
+    use std::{
+        io::{Read, Write},
+        net::TcpListener,
+    };
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a thread imitates a member")]
+    fn other_programs_on_the_default_ports_are_left_out() {
+        let cluster = crate::sample::cluster();
+        let [member, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [member_address, other_address] =
+            [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
+        assert_eq!(cluster.members_among(vec![other_address.clone()]).len(), 1, "a silent port may be a hung member");
+        let answering = std::thread::spawn(move || {
+            let (mut socket, _) = member.accept().unwrap();
+            let _ = socket.read(&mut [0; 64]).unwrap();
+            let answer = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
+            socket.write_all(&answer).unwrap();
+        });
+        assert_eq!(cluster.members_among(vec![other_address, member_address.clone()]), [member_address]);
+        answering.join().unwrap();
+    }
+}

@@ -1,0 +1,145 @@
+//! The problems and warnings of a whole cluster, each with its next step.
+
+use crate::{
+    Cluster,
+    diagnosis::{Finding, MEMBER_DOWN, diagnose, format_span},
+    health::{ClusterHealth, NoCommit, why_no_leader},
+    lost_quorum::lost_quorum,
+    members::{PolledMember, from_overview, leader, statuses},
+};
+use iosdb_config::ConfigError;
+use iosdb_core::Span;
+use iosdb_server::{
+    conditions::{COMMITS_STALLED, NO_LEADER},
+    overview::Overview,
+};
+use serde_json::{Value, json};
+
+/// Polls the members, makes a test commit, and returns the results with their findings.
+pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Finding>), ConfigError> {
+    let health = ClusterHealth::check(cluster)?;
+    let quorum_loss = if health.commit.is_err() { lost_quorum(cluster, &health.members) } else { None };
+    let findings = all_findings(&health.members, &health.commit, quorum_loss);
+    Ok((health, findings))
+}
+
+/// The findings that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
+/// because viewing a web page must not write to the cluster.
+pub fn examine(overview: &Overview) -> Vec<Value> {
+    let members = from_overview(overview);
+    let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));
+    let commit = if has_leader { Ok(Span::ZERO) } else { Err(why_no_leader(&members)) };
+    all_findings(&members, &commit, None).iter().map(|finding| to_json(finding, &members)).collect()
+}
+
+/// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding
+/// about a permanently lost quorum, if there is one.
+fn all_findings(
+    members: &[PolledMember],
+    commit: &Result<Span, NoCommit>,
+    quorum_loss: Option<Finding>,
+) -> Vec<Finding> {
+    let may_be_stopped =
+        |member: &PolledMember| member.answer.is_err() && !member.has_wrong_port() && member.access_error().is_none();
+    let no_commit_finding = |why: &NoCommit| Finding {
+        name: match leader(members) {
+            Some(_) => COMMITS_STALLED.name,
+            None if statuses(members).next().is_none() => MEMBER_DOWN,
+            None => NO_LEADER.name,
+        },
+        member: None,
+        is_current: true,
+        description: why.to_string(),
+        next_step: if members.iter().any(may_be_stopped) {
+            "start the stopped members below until a quorum runs; if too many disks are lost for good, see \
+             `ios recover --help`"
+        } else {
+            "solve the problems below; if there are none, see the logs of the members"
+        }
+        .to_owned(),
+        commands: Vec::new(),
+    };
+    // If the quorum is lost for good, no disk can be replaced. So the findings about members with a lost disk are
+    // left out.
+    let has_lost_disk =
+        |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
+    let is_redundant = |finding: &Finding| {
+        quorum_loss.is_some() && finding.member.is_some_and(|position| has_lost_disk(&members[position]))
+    };
+    let member_findings: Vec<Finding> =
+        diagnose(members).into_iter().filter(|finding| !is_redundant(finding)).collect();
+    let no_commit = quorum_loss.or_else(|| commit.as_ref().err().map(no_commit_finding));
+    let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).collect();
+    findings.sort_by_key(|finding| !finding.is_current);
+    findings
+}
+
+pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, NoCommit>) -> String {
+    let cluster_state = match (leader(members), commit) {
+        (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*latency)),
+        _ if statuses(members).next().is_none() => "none answers".to_owned(),
+        _ => "nothing is committed".to_owned(),
+    };
+    let problem_summary = match findings.len() {
+        0 => "no problems found".to_owned(),
+        1 => "1 problem found".to_owned(),
+        count => format!("{count} problems found"),
+    };
+    format!("{problem_summary}; members asked: {}; {cluster_state}", members.len())
+}
+
+pub fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {
+    let member = finding.member.map(|position| &members[position]);
+    json!({
+        "name": finding.name,
+        "node": member.and_then(|member| member.node).map(|node| node.0),
+        "address": member.map(|member| member.endpoint.clone()),
+        "now": finding.is_current,
+        "what": finding.description,
+        "next_step": finding.next_step,
+        "commands": finding.commands,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::{member, silent};
+    use expect_test::expect;
+
+    #[test]
+    fn current_problems_come_first() {
+        let members = [member(0, |report| report.host.durable = false), silent(1)];
+        let commit = Err(NoCommit::Leader { leader: "n0".to_owned(), error: iosdb_client::MemberError::TimedOut });
+        let findings = all_findings(&members, &commit, None);
+        let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
+        text.push_str(&(summary(&findings, &members, &commit) + "\n"));
+        expect![[r#"
+            wrong  cluster: nothing is committed: n0, the leader, does not answer: timed out
+                   start the stopped members below until a quorum runs; if too many disks are lost for good, see `ios recover --help`
+            wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
+                   check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
+            soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged
+                   if [unsafe] in /c/ios.toml has `forget`, leave the member running and set up a new cluster; otherwise remove `persistence` from [unsafe], then restart it:
+                     kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
+            3 problems found; members asked: 2; nothing is committed
+        "#]]
+        .assert_eq(&text);
+    }
+
+    #[test]
+    fn unreachable_cluster_reports_only_member_down() {
+        let (members, commit) = ([silent(0)], Err(NoCommit::NoAnswer));
+        let findings = all_findings(&members, &commit, None);
+        assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
+        assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; none answers");
+    }
+
+    #[test]
+    fn a_healthy_cluster_is_summarized_in_one_sentence() {
+        let members = [member(0, |_| ()), member(1, |_| ())];
+        let commit = Ok(Span::millis(1));
+        let text = summary(&all_findings(&members, &commit, None), &members, &commit);
+        assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
+    }
+}

@@ -1,0 +1,46 @@
+//! Describes what an edit of the configuration has done to the members.
+
+use iosdb_client::EditOutcome;
+use iosdb_core::{DiskNonce, Edit, NodeId, RosterDisk};
+
+/// One line of output for each member that `edit` affects.
+pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
+    let affected = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
+    let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
+        (None, None) => format!("{id} is not a member"),
+        (None, Some(new)) => format!("{id} is a member now, with disk {}", short_nonce(new.nonce)),
+        (Some(_), None) if before.leader == Some(id) => {
+            format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
+        }
+        (Some(_), None) => format!("{id} is removed; it stops, and its directory may be deleted"),
+        (Some(old), Some(new)) if old.nonce != new.nonce => {
+            format!(
+                "{id}: disk {} replaces disk {}, which may be destroyed",
+                short_nonce(new.nonce),
+                short_nonce(old.nonce)
+            )
+        }
+        (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
+        (Some(_), Some(RosterDisk { addresses, .. })) => {
+            format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
+        }
+    };
+    affected.iter().map(sentence).collect()
+}
+
+/// The last eight hexadecimal digits of a disk's nonce (its random id). The first digits would not do, because they are
+/// the same on all disks of a restored cluster.
+pub fn short_nonce(nonce: DiskNonce) -> String {
+    format!("{:08x}", nonce.0 as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_nonces_differ_in_a_restored_cluster() {
+        let origin = 0xff29_80ec_0000_0000 << 64;
+        assert_eq!([1, 0xabc].map(|random| short_nonce(DiskNonce(origin | random))), ["00000001", "00000abc"]);
+    }
+}

@@ -1,0 +1,20 @@
+//! What an operator does with a running cluster: poll its [`members`], check its [`health`], find its problems
+//! ([`doctor`]), and replace a lost disk ([`new_disk`]). Start at [`Cluster`].
+//!
+//! Calls block, and print nothing. The advice in findings and errors names the commands of `ios`.
+
+pub mod access;
+mod cluster;
+pub mod diagnosis;
+pub mod doctor;
+pub mod edits;
+pub mod health;
+mod lost_quorum;
+pub mod members;
+pub mod new_disk;
+// Public for the tests of `ios status`.
+#[doc(hidden)]
+pub mod sample;
+pub mod serve_command;
+
+pub use cluster::{Cluster, ClusterError};
