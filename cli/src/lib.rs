@@ -17,8 +17,6 @@ mod manual;
 mod children;
 pub mod signals;
 pub mod temp_dir;
-mod temporary;
-mod durable;
 mod dev;
 mod repl;
 mod kv_commands;

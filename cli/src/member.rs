@@ -97,8 +97,8 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let outcome =
         global.cluster().operator()?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
-            // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced, because
-            // the cluster needs the new disk to regain its redundancy.
+            // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
+            // because the cluster needs the new disk to regain its redundancy.
             Err(why) if is_forced || !edit.replace.is_empty() => {
                 notice(format_args!("warning: {why}"));
                 Ok(())

@@ -1,10 +1,11 @@
 //! The argument of `--at`, `--from` and `--to`: a revision, a time or an age.
 
 use crate::exit::{CommandError, Exit};
+use iosdb_backup::future;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
-use iosdb_core::{Revision, UnixTime, message::Host, units};
+use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
-use iosdb_store::{ExecutionError, Operation};
+use iosdb_store::{ExecutionError, Operation, archive::Until};
 use std::{fmt, str::FromStr};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,9 +54,13 @@ impl Moment {
     }
 }
 
-/// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.
-pub fn future() -> UnixTime {
-    UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
+impl From<Moment> for Until {
+    fn from(moment: Moment) -> Self {
+        match moment {
+            Moment::Revision(revision) => Until::Revision(revision),
+            Moment::Time(time) => Until::Time(time),
+        }
+    }
 }
 
 /// Asks the cluster for the revision at `time`. Returns that revision and the current revision.

@@ -83,8 +83,26 @@ pub fn stop_service_with(stop: impl Fn(i32) + Send + 'static) -> Result<(), Comm
 
 /// Makes a write beyond `ulimit -f` fail with an error. Without a handler, SIGXFSZ kills the process before it can
 /// clean up.
-pub fn survive_file_size_limit() -> Result<(), CommandError> {
+fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
+}
+
+/// From now on, a signal that ends the process removes its temporary paths.
+pub fn clean_up_on_stop() -> Result<(), CommandError> {
+    survive_file_size_limit()?;
+    handle(&[STOP, RELOAD].concat(), |signal| clean_up_and_exit(signal))
+}
+
+/// For a service with temporary paths: reload signals are ignored, and a stop signal calls `on_stop`. That callback
+/// must ensure that [`clean_up_and_exit`] is eventually called.
+pub fn survive_reloads(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
+    survive_file_size_limit()?;
+    stop_service_with(on_stop)
+}
+
+pub fn clean_up_and_exit(signal: i32) -> ! {
+    let _guard = iosdb_backup::temporary::remove_all();
+    exit_with_signal(signal)
 }
 
 /// A flag that becomes true at the first stop signal, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.

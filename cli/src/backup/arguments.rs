@@ -1,14 +1,18 @@
 //! The options of `ios backup` and `ios restore`.
 
-use super::keys::{Identities, Recipient};
 use crate::{
-    exit::{CommandError, Exit},
+    exit::CommandError,
     moment::Moment,
     options::{MemberArguments, span, span_or_zero},
+    output::notice,
 };
 use clap::{Args, Subcommand, value_parser};
+use iosdb_backup::{Archive, BackupError, Identities, Recipient};
 use iosdb_core::Span;
-use std::path::PathBuf;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -87,9 +91,9 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub(super) fn read(&self) -> Result<Option<Identities>, CommandError> {
-        let Some(path) = &self.identity else { return Ok(None) };
-        let invalid = |error| CommandError::new(Exit::Usage, format!("--identity {}: {error}", path.display()));
-        Identities::read(path).map(Some).map_err(invalid)
+    /// Opens a backup or an archive with these keys.
+    pub fn open(&self, target: &Path) -> Result<Archive, CommandError> {
+        let identities = self.identity.as_deref().map(Identities::read).transpose().map_err(BackupError::from)?;
+        Ok(Archive::open(target, identities, Arc::new(|it| notice(it)))?)
     }
 }

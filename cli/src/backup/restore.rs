@@ -1,10 +1,6 @@
 //! `ios restore` initializes a data directory from a backup, for one of the initial members of a new cluster.
 
-use super::{
-    archive::Archive,
-    arguments::Restore,
-    file::{Backup, Contents},
-};
+use super::arguments::Restore;
 use crate::{
     connection,
     exit::{CommandError, Exit},
@@ -13,6 +9,7 @@ use crate::{
     output::notice,
     serve::{data, member_id, write_for_owner},
 };
+use iosdb_backup::file::{Backup, Contents};
 use iosdb_config::Listen;
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_net::clock::unix_ns;
@@ -29,9 +26,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let config = connection::file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
     let data = data(&arguments.member, id);
-    let mut archive = Archive::open(&arguments.file, &arguments.identity)?;
+    let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
-    let Backup { head, state, configuration, .. } = archive.state_at(arguments.at)?;
+    let Backup { head, state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");

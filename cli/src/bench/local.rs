@@ -1,6 +1,7 @@
 //! A temporary local cluster for `ios bench`, used if the command line specifies no cluster.
 
-use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::TemporaryPath};
+use crate::{children::program::own_path, exit::CommandError, options::Global, signals, temp_dir};
+use iosdb_backup::temporary::TemporaryPath;
 use iosdb_core::Span;
 use iosdb_harness::{Addresses, LocalCluster};
 use iosdb_server::Persistence;
@@ -14,6 +15,7 @@ pub struct TempDir(TemporaryPath);
 impl TempDir {
     /// Creates a new directory in `parent`.
     pub fn create(parent: &Path) -> Result<Self, CommandError> {
+        signals::clean_up_on_stop()?;
         let path = temp_dir::create(parent, "ios-bench")?;
         let log = path.join("log");
         let result = TemporaryPath::create(path, |_| fs::create_dir(&log));

@@ -9,10 +9,8 @@
 //! No certificate serves two purposes. `member.crt` is valid only for server authentication, and `peer.crt` comes from
 //! a separate CA. So a removed member cannot act as a client, and a client cannot act as a member.
 
-use crate::{
-    durable,
-    exit::{CommandError, Exit},
-};
+use crate::exit::{CommandError, Exit};
+use iosdb_backup::durable;
 use iosdb_config::MemberConfig;
 use iosdb_core::message::is_wildcard;
 use iosdb_net::{clock::unix_seconds, names::host_of, random};

@@ -7,15 +7,12 @@ use super::{
     history::Printer,
 };
 use crate::{
-    backup::{
-        archive::{Archive, until},
-        file::Backup,
-    },
     exit::{CommandError, Exit},
     moment::Moment,
     options::Global,
     output::notice,
 };
+use iosdb_backup::{Archive, file::Backup};
 use iosdb_client::{PastChange, Store};
 use iosdb_core::{Revision, UnixTime, service::Service};
 use iosdb_store::{
@@ -38,9 +35,11 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, Command
     let Some(archive) = source.open()? else { return Ok(None) };
     let mut command = command.clone();
     let result = match &mut command {
-        KvCommand::Get { selection, .. } => get(&client_of(archive.state_at(selection.at.take())?), global, &command),
+        KvCommand::Get { selection, .. } => {
+            get(&client_of(archive.state_at(selection.at.take().map(Until::from))?), global, &command)
+        }
         KvCommand::Export { prefix, at, .. } => {
-            let backup = archive.state_at(*at)?;
+            let backup = archive.state_at(at.map(Until::from))?;
             let (cluster, prefix) = (backup.head.cluster, prefix.as_deref().unwrap_or_default().as_bytes());
             dump::export_of(cluster, &client_of(backup), prefix, None)
         }
@@ -52,7 +51,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, Command
 
 impl FromArchive {
     pub(super) fn open(&self) -> Result<Option<Archive>, CommandError> {
-        self.archive.as_ref().map(|target| Archive::open(target, &self.identity)).transpose()
+        self.archive.as_ref().map(|target| self.identity.open(target)).transpose()
     }
 }
 
@@ -83,7 +82,7 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
     });
     let (printer, mut range_end) = (Printer::new(global), Vec::new());
     let query = printer.query(arguments, &mut range_end)?;
-    let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), until);
+    let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), Until::from);
     let (mut search, gaps) = (Search { archive, catalog, after, until, query, printer }, catalog.gaps());
     for (number, period) in catalog.covered().into_iter().enumerate().rev() {
         if let Some(gap) = gaps.get(number).filter(|gap| search.needs(**gap)) {

@@ -166,7 +166,7 @@ struct Reader<'f> {
 impl<'f> Reader<'f> {
     /// Opens an export and reads its first line.
     fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
-        let is_backup = file.rewind().is_ok() && crate::backup::is_backup(file);
+        let is_backup = file.rewind().is_ok() && iosdb_backup::is_backup(file);
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
         let header = ExportHeader { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();

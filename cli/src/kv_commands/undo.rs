@@ -47,7 +47,7 @@ pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, Co
 
 pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
     if let Some(archive) = arguments.source.open()? {
-        let source = super::archived::client_of(archive.state_at(Some(arguments.to))?);
+        let source = super::archived::client_of(archive.state_at(Some(arguments.to.into()))?);
         return revert_from(store, global, arguments, Some(&source), Revision(0));
     }
     let at = arguments.to.revision(store)?;

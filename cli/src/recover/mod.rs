@@ -11,14 +11,16 @@
 pub mod arguments;
 
 use crate::{
-    backup::{file, target::Target},
+    backup::print_beside,
     connection,
     exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, line, notice},
     serve::{empty_store, write_for_owner},
+    signals,
 };
 use arguments::{Build, Recover};
+use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, program, quoted};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet,
@@ -214,10 +216,11 @@ fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<u64>) -> Vec
 fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let Build { data: paths, to, accept_loss, dead } = arguments;
     let target = Target::of(to)?;
+    signals::clean_up_on_stop()?;
     let mut disks = Disks::read(global, paths)?;
     let mut report = disks.json();
     if !is_json(global) {
-        target.print(&disks.text())?;
+        print_beside(&target, &disks.text())?;
     }
     // Neither a seal nor `--accept-loss` helps then, so neither is advised.
     if disks.recovery.state().is_none() {
@@ -244,8 +247,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first_member), &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
-        true => target.print(&report.to_string())?,
-        false => target.print(&format!("{}: revision {revision}, index {index}", to.display()))?,
+        true => print_beside(&target, &report.to_string())?,
+        false => print_beside(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
     }
     notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));

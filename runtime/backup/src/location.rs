@@ -1,9 +1,9 @@
 //! Where backups are kept: a local path, or a path in S3.
 
-use super::s3::S3Path;
 use crate::{
     durable,
-    exit::{CommandError, Exit},
+    error::{BackupError, Defect, Mistake},
+    s3::S3Path,
 };
 use std::{
     fmt,
@@ -29,13 +29,11 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    pub fn of(path: &Path) -> Result<Self, CommandError> {
+    pub fn of(path: &Path) -> Result<Self, Mistake> {
         let text = path.to_string_lossy();
         match text.strip_prefix("s3://") {
             Some(rest) => S3Path::parse(rest).map(Self::S3),
-            None if text.contains("://") => {
-                Err(CommandError::new(Exit::Usage, format!("{text} is neither a local path nor s3://BUCKET/PATH")))
-            }
+            None if text.contains("://") => Err(Mistake::UnknownScheme(text.into_owned())),
             None => Ok(Self::Local(path.to_owned())),
         }
     }
@@ -60,13 +58,30 @@ impl Location {
         }
     }
 
-    pub fn error(&self, action: &str) -> impl Fn(io::Error) -> CommandError {
-        move |error| CommandError::system(&format!("{action} {self}"), error)
+    /// The name in errors about the content.
+    pub(crate) fn input_name(&self) -> String {
+        if self.is_standard_stream() { "standard input".to_owned() } else { self.to_string() }
+    }
+
+    pub(crate) fn error(&self, action: &'static str) -> impl Fn(io::Error) -> BackupError {
+        move |error| BackupError::Io { action, name: self.to_string(), error }
+    }
+
+    pub(crate) fn defective(&self, defect: Defect) -> BackupError {
+        BackupError::Defective { name: self.input_name(), defect }
+    }
+
+    pub(crate) fn unreadable(&self) -> impl Fn(io::Error) -> BackupError + Copy {
+        move |error| match error.kind() {
+            ErrorKind::UnexpectedEof => self.defective(Defect::CutOff),
+            ErrorKind::InvalidData | ErrorKind::InvalidInput => self.defective(Defect::Damaged),
+            _ => self.error("read")(error),
+        }
     }
 
     /// Creates the directory if it is missing. Fails if its parent is missing too, because that can mean that a volume
     /// is not mounted.
-    pub fn make_folder(&self) -> Result<(), CommandError> {
+    pub fn make_folder(&self) -> Result<(), BackupError> {
         match self {
             Self::Local(path) => durable::create_directory(path, 0o700).map_err(self.error("make the directory")),
             Self::S3(_) => Ok(()),
@@ -74,7 +89,7 @@ impl Location {
     }
 
     /// The names in this folder.
-    pub fn list(&self) -> Result<Vec<String>, CommandError> {
+    pub fn list(&self) -> Result<Vec<String>, BackupError> {
         let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
         let names = match self {
             Self::Local(path) => fs::read_dir(path).and_then(|entries| entries.map(name).collect()),
@@ -83,11 +98,10 @@ impl Location {
         names.map_err(self.error("list"))
     }
 
-    pub fn open(&self) -> Result<Box<dyn Read>, CommandError> {
+    pub fn open(&self) -> Result<Box<dyn Read>, BackupError> {
         Ok(match self {
             _ if self.is_standard_stream() && io::stdin().is_terminal() => {
-                let why = "standard input is a terminal. Specify a backup file, or pipe one in";
-                return Err(CommandError::new(Exit::Usage, why));
+                return Err(Mistake::TerminalInput.into());
             }
             _ if self.is_standard_stream() => Box::new(io::stdin()),
             Self::Local(path) => Box::new(File::open(path).map_err(self.error("read"))?),
@@ -96,7 +110,7 @@ impl Location {
     }
 
     /// Deletes the file. A missing file is not an error.
-    pub fn delete(&self) -> Result<(), CommandError> {
+    pub fn delete(&self) -> Result<(), BackupError> {
         let result = match self {
             Self::Local(path) => fs::remove_file(path),
             Self::S3(path) => path.delete(),

@@ -1,8 +1,10 @@
 //! Takes the place of `keys.rs` in a build without encryption. Every key is refused, so the types of keys have no
 //! values, and nothing is written in plaintext by mistake.
 
-use super::{NO_EXTRAS, input::invalid, location::Location};
-use crate::exit::{CommandError, Exit};
+use crate::{
+    error::{BackupError, Mistake},
+    location::Location,
+};
 use std::{
     io::{self, Read, Write},
     path::Path,
@@ -12,12 +14,12 @@ use std::{
 pub enum Recipient {}
 
 impl Recipient {
-    pub fn parse(_: &str) -> Result<Self, &'static str> {
-        Err(NO_EXTRAS)
+    pub fn parse(_: &str) -> Result<Self, Mistake> {
+        Err(Mistake::NoExtras)
     }
 }
 
-pub fn check(_: &[Recipient]) -> Result<(), CommandError> {
+pub fn check(_: &[Recipient]) -> Result<(), Mistake> {
     Ok(())
 }
 
@@ -40,11 +42,11 @@ impl<W: Write> Output<W> {
 pub enum Identities {}
 
 impl Identities {
-    pub fn read(_: &Path) -> io::Result<Self> {
-        Err(io::Error::other(NO_EXTRAS))
+    pub fn read(_: &Path) -> Result<Self, Mistake> {
+        Err(Mistake::NoExtras)
     }
 }
 
-pub fn decrypt(file: &Location, _: Box<dyn Read>, _: Option<&Identities>) -> Result<Box<dyn Read>, CommandError> {
-    Err(CommandError { exit: Exit::Usage, ..invalid(file, &format!("is encrypted, but {NO_EXTRAS}")) })
+pub fn decrypt(file: &Location, _: Box<dyn Read>, _: Option<&Identities>) -> Result<Box<dyn Read>, BackupError> {
+    Err(Mistake::EncryptedWithoutExtras(file.input_name()).into())
 }

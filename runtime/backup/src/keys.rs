@@ -1,10 +1,9 @@
 //! The keys with which `age` encrypts and decrypts backups.
 
-use super::{
-    input::{damaged, invalid, unreadable},
+use crate::{
+    error::{BackupError, Defect, Mistake},
     location::Location,
 };
-use crate::exit::{CommandError, Exit};
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, IdentityFile, stream::StreamWriter};
 use std::{
     fmt, fs,
@@ -24,11 +23,11 @@ impl fmt::Debug for Recipient {
 }
 
 impl Recipient {
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, Mistake> {
         #[expect(deprecated, reason = "the `age-keygen` of most systems makes only these keys")]
         let classic = text.parse::<age::x25519::Recipient>().ok().map(|key| Self(Arc::new(key)));
         let post_quantum = text.parse::<age::pq::Recipient>().ok().map(|key| Self(Arc::new(key)));
-        classic.or(post_quantum).ok_or("expected a public key of age, such as `age-keygen` prints: age1...")
+        classic.or(post_quantum).ok_or(Mistake::NotARecipient)
     }
 }
 
@@ -37,9 +36,9 @@ fn encryptor(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
 }
 
 /// Fails for a mix of key types that `age` refuses.
-pub fn check(recipients: &[Recipient]) -> Result<(), CommandError> {
+pub fn check(recipients: &[Recipient]) -> Result<(), Mistake> {
     let result = if recipients.is_empty() { Ok(()) } else { encryptor(recipients).map(drop) };
-    result.map_err(|error| CommandError::new(Exit::Usage, format!("--recipient: {error}")))
+    result.map_err(|error| Mistake::Recipients(io::Error::other(error)))
 }
 
 /// A writer that encrypts if there are recipients.
@@ -75,8 +74,9 @@ impl<W: Write> Output<W> {
 pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
-    pub fn read(path: &Path) -> io::Result<Self> {
-        IdentityFile::from_buffer(&fs::read(path)?[..])?.into_identities().map(Self).map_err(io::Error::other)
+    pub fn read(path: &Path) -> Result<Self, Mistake> {
+        let read = || IdentityFile::from_buffer(&fs::read(path)?[..])?.into_identities().map_err(io::Error::other);
+        read().map(Self).map_err(|error| Mistake::Identities { path: path.to_owned(), error })
     }
 }
 
@@ -84,16 +84,13 @@ pub fn decrypt(
     file: &Location,
     input: Box<dyn Read>,
     identities: Option<&Identities>,
-) -> Result<Box<dyn Read>, CommandError> {
-    let refuse = |why| CommandError { exit: Exit::Usage, ..invalid(file, why) };
-    let identities = identities.ok_or_else(|| refuse("is encrypted. Specify its key with --identity FILE"))?;
+) -> Result<Box<dyn Read>, BackupError> {
+    let identities = identities.ok_or_else(|| Mistake::NoIdentity(file.input_name()))?;
     let keys = identities.0.iter().map(|identity| &**identity as &dyn age::Identity);
     match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(reader) => Ok(Box::new(reader)),
-        Err(DecryptError::NoMatchingKeys) => {
-            Err(refuse("is encrypted for another key, which is not given by --identity"))
-        }
-        Err(DecryptError::Io(error)) => Err(unreadable(file)(error)),
-        Err(_) => Err(damaged(file)),
+        Err(DecryptError::NoMatchingKeys) => Err(Mistake::WrongIdentity(file.input_name()).into()),
+        Err(DecryptError::Io(error)) => Err(file.unreadable()(error)),
+        Err(_) => Err(file.defective(Defect::Damaged)),
     }
 }

@@ -1,21 +1,19 @@
 //! Loads the state of a store from a single backup, from the newest backup in a folder, or from an archive.
 
-use super::{
-    arguments::Identity,
-    file::{self, Backup, FOLDER_SERIES, dated_path, is_in_series},
+use crate::{
+    error::{BackupError, Defect, Mistake},
+    file::{self, Backup},
     input,
     keys::Identities,
     location::Location,
+    notice::{Notice, Notify},
+    series::{FOLDER_SERIES, dated_path, is_in_series},
 };
-use crate::{
-    exit::{CommandError, Exit},
-    moment::{self, Moment},
-    output::notice,
-};
-use iosdb_core::{Configuration, ConfigurationDraft, service::Service};
+use iosdb_core::{Configuration, ConfigurationDraft, UnixTime, message::Host, service::Service};
+use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
-    archive::{Catalog, Object, Period, Plan, Replay, Uncovered, Until},
+    archive::{Catalog, Object, Period, Plan, Replay, Until},
     files::backup::utc,
 };
 use std::{io::Read, path::Path};
@@ -27,12 +25,11 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
 /// The catalog of the archive's files (bases and segments) among `names`; `None` if there is no such file.
-pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, CommandError> {
+pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, BackupError> {
     let objects: Vec<_> = names.iter().filter_map(|name| Object::parse(name)).collect();
     let Some(&(cluster, _)) = objects.first() else { return Ok(None) };
     if let Some((other, _)) = objects.iter().find(|(other, _)| *other != cluster) {
-        let why = format!("mixes the archives of two clusters. Move away the files of {cluster} or those of {other}");
-        return Err(input::invalid(folder, &why));
+        return Err(folder.defective(Defect::TwoClusters(cluster, *other)));
     }
     Ok(Some(Catalog::new(cluster, objects.into_iter().map(|(_, object)| object))))
 }
@@ -49,62 +46,58 @@ pub struct Archive {
     pub configuration: Configuration,
     /// The private keys that decrypt encrypted files.
     identities: Option<Identities>,
+    notify: Notify,
 }
 
 impl Archive {
-    pub fn open(target: &Path, identity: &Identity) -> Result<Self, CommandError> {
-        let (location, identities) = (Location::of(target)?, identity.read()?);
+    pub fn open(target: &Path, identities: Option<Identities>, notify: Notify) -> Result<Self, BackupError> {
+        let location = Location::of(target)?;
         let mut backups = if location.is_folder() { location.list()? } else { Vec::new() };
         let catalog = catalog_of(&location, &backups)?;
         backups.retain(|name| is_in_series(Path::new(FOLDER_SERIES), name));
         backups.sort_unstable();
         if location.is_folder() && catalog.is_none() && backups.is_empty() {
-            let why =
-                format!("{location} holds no archive, and no file ios-DATE.backup. Give the path of a backup file");
-            return Err(CommandError::new(Exit::Usage, why));
+            return Err(Mistake::EmptyFolder(location.to_string()).into());
         }
         let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
         let configuration = Configuration::new(draft).expect("the defaults are valid");
-        Ok(Self { location, catalog, backups, configuration, identities })
+        Ok(Self { location, catalog, backups, configuration, identities, notify })
     }
 
-    pub fn read_backup(&self, file: &Location) -> Result<Backup, CommandError> {
+    pub fn read_backup(&self, file: &Location) -> Result<Backup, BackupError> {
         file::read(file, self.identities.as_ref(), &self.configuration)
     }
 
-    pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, CommandError> {
+    pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, BackupError> {
         let (input, mut content) = (input::open(file, self.identities.as_ref())?, Vec::new());
-        input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(input::unreadable(file))?;
+        input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(file.unreadable())?;
         Ok(content)
     }
 
     /// The state at the moment `at`, or the newest state if `at` is `None`.
-    pub fn state_at(&self, at: Option<Moment>) -> Result<Backup, CommandError> {
+    pub fn state_at(&self, at: Option<Until>) -> Result<Backup, BackupError> {
         if let Some(catalog) = &self.catalog {
             if at.is_none()
                 && let Some(backup) = self.backup_after(catalog)?
             {
                 return Ok(backup);
             }
-            let plan = catalog.plan(at.map(until)).map_err(|why| self.uncovered(at, why))?;
+            let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
+            let plan = catalog.plan(at).map_err(uncovered)?;
             // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
             // requested time. So a request for a time is refused if the plan's last segment ends with such a change.
             if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
-                && (time..end.time).contains(&moment::future())
+                && (time..end.time).contains(&future())
             {
-                let why =
-                    format!("has timestamps in the future after revision {}. Give a revision instead", start.revision);
-                return Err(input::invalid(&self.location, &why));
+                return Err(self.location.defective(Defect::FutureTimestamps(start.revision)));
             }
             return self.replay(&plan, None);
         }
         let file = self.backups.last().map_or(self.location.clone(), |name| self.location.join(name));
         let backup = self.read_backup(&file)?;
         let revision = backup.head.revision;
-        if at.is_some_and(|at| until(at) != Until::Revision(revision)) {
-            let why =
-                format!("holds only revision {revision}. Give that number, or an archive from `ios backup --follow`");
-            return Err(input::invalid(&file, &why));
+        if at.is_some_and(|at| at != Until::Revision(revision)) {
+            return Err(file.defective(Defect::OnlyRevision(revision)));
         }
         Ok(backup)
     }
@@ -112,7 +105,7 @@ impl Archive {
     /// The last plain backup, if it is newer than the end of the archive. A later date in the backup's name does not
     /// prove that, because the backup may come from a lagging member, or the clock may have been wrong. So the
     /// revisions are compared too.
-    fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, CommandError> {
+    fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, BackupError> {
         let time = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
         let date = dated_path(Path::new(FOLDER_SERIES), &utc(time));
         let Some(name) = self.backups.last().filter(|name| Path::new(name) > &*date) else { return Ok(None) };
@@ -120,23 +113,14 @@ impl Archive {
         let archive_end = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
         if archive_end.is_some_and(|end| backup.head.revision < end.revision) {
             let revision = backup.head.revision;
-            notice(format_args!("{name} is not used: the archive goes beyond this backup's revision {revision}"));
+            (self.notify)(Notice::BackupNotUsed { name, revision });
             return Ok(None);
         }
         Ok(Some(backup))
     }
 
-    fn uncovered(&self, at: Option<Moment>, why: Uncovered) -> CommandError {
-        let state = at.map_or("the newest state".to_owned(), |at| format!("the state at {at}"));
-        let advice = match why {
-            Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
-            _ => format!("`ios backup inspect {}` shows what it covers", self.location),
-        };
-        input::invalid(&self.location, &format!("lacks {state}: {why}. {advice}"))
-    }
-
     /// Reads the plan's base, and applies the plan's segments to it. See [`Replay::begin`] for `history_of`.
-    pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, CommandError> {
+    pub fn replay(&self, plan: &Plan, history_of: Option<Keys<'_>>) -> Result<Backup, BackupError> {
         let file = self.location.join(&Object::Base(plan.base).name(plan.cluster));
         let mut backup = self.read_backup(&file)?;
         if history_of.is_some() {
@@ -145,14 +129,14 @@ impl Archive {
         }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);
         let replay = replay.filter(|_| backup.head.cluster == plan.cluster);
-        let mut replay = replay.ok_or_else(|| input::invalid(&file, "does not hold the state that its name says"))?;
+        let mut replay = replay.ok_or_else(|| file.defective(Defect::Misnamed))?;
         for segment in &plan.segments {
             let file = self.location.join(&Object::Segment(*segment).name(plan.cluster));
-            let apply = |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| input::damaged(&file));
-            self.read_segment(&file).and_then(apply).map_err(|mut error| {
-                error.message += &format!(". This file has the changes from {segment}");
-                error
-            })?;
+            let apply =
+                |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| file.defective(Defect::Damaged));
+            self.read_segment(&file)
+                .and_then(apply)
+                .map_err(|error| BackupError::Segment { error: error.into(), period: *segment })?;
         }
         let time = backup.state.service().time_of_day().unwrap_or_default();
         (backup.head.revision, backup.head.time) = (backup.state.revision(), utc(time.0.saturating_mul(1_000_000)));
@@ -160,9 +144,7 @@ impl Archive {
     }
 }
 
-pub fn until(moment: Moment) -> Until {
-    match moment {
-        Moment::Revision(revision) => Until::Revision(revision),
-        Moment::Time(time) => Until::Time(time),
-    }
+/// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.
+pub fn future() -> UnixTime {
+    UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
 }

@@ -1,14 +1,14 @@
 //! Reads a backup, or a segment of an archive (a file of later changes). The file's first bytes say whether it is
 //! encrypted, and whether it is compressed.
 
-use super::{
+use crate::{
+    error::BackupError,
     keys::{Identities, decrypt},
     location::Location,
 };
-use crate::exit::{CommandError, Exit};
 use flate2::read::MultiGzDecoder;
 use iosdb_store::files::backup::{HEAD_MAX, Head, other_format};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
@@ -28,12 +28,12 @@ fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
 }
 
 /// The content of a file, decrypted and decompressed.
-pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, CommandError> {
-    let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(unreadable(file))?;
+pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, BackupError> {
+    let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
     if is_encrypted {
         input = decrypt(file, input, identities)?;
     }
-    decompress(input).map_err(unreadable(file))
+    decompress(input).map_err(file.unreadable())
 }
 
 pub fn is_encrypted(input: impl Read) -> bool {
@@ -46,21 +46,4 @@ pub fn is_backup(input: impl Read) -> bool {
     let read = decompress(Box::new(input))
         .and_then(|input| BufReader::new(input.take(HEAD_MAX as u64)).read_until(b'\n', &mut line));
     read.is_ok() && (Head::parse(&line).is_some() || other_format(&line).is_some())
-}
-
-pub fn invalid(file: &Location, why: &str) -> CommandError {
-    let name = if file.is_standard_stream() { "standard input".to_owned() } else { file.to_string() };
-    CommandError::new(Exit::NotDone, format!("{name} {why}"))
-}
-
-pub fn damaged(file: &Location) -> CommandError {
-    invalid(file, "is damaged: its content does not match its checksum")
-}
-
-pub fn unreadable(file: &Location) -> impl Fn(io::Error) -> CommandError + Copy {
-    move |error| match error.kind() {
-        ErrorKind::UnexpectedEof => invalid(file, "is cut off: its end is missing"),
-        ErrorKind::InvalidData | ErrorKind::InvalidInput => damaged(file),
-        _ => file.error("read")(error),
-    }
 }

@@ -2,30 +2,26 @@
 //! bases (full backups) and segments (files of later changes). Each kind of the follower's tasks has its own thread, so
 //! a slow task does not delay tasks of other kinds.
 
-use super::{
-    Destination,
+use crate::{
     archive::catalog_of,
-    arguments::Backup,
-    ask, copy_from_any_source,
+    error::{BackupError, Mistake},
     input::is_encrypted,
+    job::{Destination, Job, ask, copy_from_any_source},
+    keys,
     location::Location,
+    notice::Notice,
     target::{Target, Writer, remove_unlocked_parts},
 };
-use crate::{
-    client_tls::tls,
-    connection::{self, endpoints, with_store},
-    exit::{CommandError, Exit},
-    options::Global,
-    output::notice,
-    temporary,
-};
 use bytes::Bytes;
-use iosdb_client::driver::find_cluster;
+use iosdb_client::Store;
 use iosdb_core::{ClusterId, Span, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
-use iosdb_store::archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task};
+use iosdb_store::{
+    Operation,
+    archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task},
+};
 use std::{
-    sync::mpsc::{self, Sender},
+    sync::mpsc::{self, Receiver, Sender},
     thread,
 };
 
@@ -45,43 +41,56 @@ fn thread_of(task: &Task) -> usize {
     }
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Schedule {
+    /// The interval at which new changes are stored.
+    pub flush_every: Option<Span>,
+    /// How far back a restore must be able to go. With `None`, nothing is deleted.
+    pub keep_for: Option<Span>,
+}
+
 #[derive(Clone)]
 struct Worker {
-    global: Global,
-    arguments: Backup,
+    job: Job,
+    schedule: Schedule,
     folder: Location,
     cluster: ClusterId,
 }
 
-pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit, CommandError> {
-    let (stop, signals) = mpsc::channel();
-    temporary::survive_reloads(move |signal| _ = stop.send(signal))?;
-    let catalog = prepare(global, arguments, &folder)?;
-    match catalog.segments.last() {
-        Some(last) => notice(format_args!("{folder}: the archive continues after revision {}", last.end.revision)),
-        None => notice(format_args!("{folder}: the archive begins")),
-    }
-    let worker = Worker { global: global.clone(), arguments: arguments.clone(), folder, cluster: catalog.cluster };
+/// Keeps the archive in `folder` up to date until a value arrives in `signals`, and returns that value. A task that has
+/// begun by then goes on in the background.
+pub fn follow<S: Copy>(
+    job: &Job,
+    folder: Location,
+    schedule: Schedule,
+    signals: &Receiver<S>,
+) -> Result<S, BackupError> {
+    let catalog = prepare(job, &folder)?;
+    (job.notify)(match catalog.segments.last() {
+        Some(last) => Notice::ArchiveContinues { folder: &folder, revision: last.end.revision },
+        None => Notice::ArchiveBegins { folder: &folder },
+    });
+    let worker = Worker { job: job.clone(), schedule, folder, cluster: catalog.cluster };
     let (results, finished) = mpsc::channel();
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
-    let (options, mut clock) = (options(arguments), Clock::default());
+    let (options, mut clock) = (options(job, schedule), Clock::default());
     let mut follower = Follower::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
     let mut shutdown = None;
     loop {
         if let Ok(signal) = signals.try_recv() {
             follower.drain();
             // After the first signal, the follower has until the timeout to store the last changes. A second signal
-            // ends the process at once.
-            shutdown = Some((signal, clock.now() + if shutdown.is_none() { global.timeout } else { Span::ZERO }));
+            // ends it at once.
+            shutdown = Some((signal, clock.now() + if shutdown.is_none() { job.cluster.timeout } else { Span::ZERO }));
         }
         if let Some((signal, _)) = shutdown.filter(|(_, deadline)| follower.is_drained() || clock.now() >= *deadline) {
             if !follower.is_drained() {
-                notice("warning: the archive may lack the last changes; start this command again to add them");
+                (job.notify)(Notice::NotDrained);
             }
-            temporary::remove_and_exit(signal);
+            return Ok(signal);
         }
         if threads.iter().any(|(_, thread)| thread.is_finished()) {
-            return Err(CommandError::new(Exit::Invariant, "a thread of the follower has ended"));
+            return Err(BackupError::ThreadEnded);
         }
         for task in follower.poll(clock.now()) {
             // The send fails only if the thread has ended, which the next iteration of the outer loop detects.
@@ -91,60 +100,53 @@ pub fn run(global: &Global, arguments: &Backup, folder: Location) -> Result<Exit
             && let Err(error) = follower.finish(clock.now(), &task, done)
         {
             if let FollowError::Diverged(_) = error {
-                return Err(CommandError::new(Exit::Usage, format!("{}: {error}", worker.folder)));
+                return Err(Mistake::Diverged { folder: worker.folder.to_string(), error }.into());
             }
-            notice(format_args!("warning: {error}"));
+            (job.notify)(Notice::Follower { error });
         }
     }
 }
 
-fn options(arguments: &Backup) -> FollowOptions {
+fn options(job: &Job, schedule: Schedule) -> FollowOptions {
     let default = FollowOptions::default();
-    let segment_every = arguments.flush_every.unwrap_or(default.segment_every);
-    let warn_after = arguments.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
+    let segment_every = schedule.flush_every.unwrap_or(default.segment_every);
+    let warn_after = job.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
     // While the cluster is idle, only empty segments keep the archive current. They must be frequent enough that the
     // cluster does not warn about an overdue backup.
     let idle_max = if warn_after == Span::ZERO { Span::FOREVER } else { Span(warn_after.0 / 3) };
     FollowOptions {
         segment_every,
         empty_segment_every: default.empty_segment_every.min(idle_max).max(segment_every),
-        base_every: arguments.every.unwrap_or(default.base_every),
-        keep_for: arguments.keep_for,
+        base_every: job.every.unwrap_or(default.base_every),
+        keep_for: schedule.keep_for,
         warn_after,
         ..default
     }
 }
 
 /// Checks for mistakes that no retry would correct, and returns the catalog of the folder.
-fn prepare(global: &Global, arguments: &Backup, folder: &Location) -> Result<Catalog, CommandError> {
+fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
+    keys::check(&job.recipients)?;
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
-        let why = "--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH";
-        return Err(CommandError::new(Exit::Usage, why));
+        return Err(Mistake::ArchiveInFile.into());
     }
-    with_store(global, |store| ask(store, BackupRequest::Follow))?;
-    let cluster = cluster_of(global)?;
+    job.ask_once(Operation::Backup(BackupRequest::Follow))?;
+    let cluster = job.cluster_id()?;
     folder.make_folder()?;
     let catalog = catalog_of(folder, &folder.list()?)?.unwrap_or(Catalog::new(cluster, []));
     if catalog.cluster != cluster {
-        let why =
-            format!("{folder} holds the archive of the cluster {}, but this cluster is {cluster}", catalog.cluster);
-        return Err(CommandError::new(Exit::Usage, why + ". Even a restored cluster needs a new path"));
+        let (folder, archived) = (folder.to_string(), catalog.cluster);
+        return Err(Mistake::ForeignArchive { folder, archived, actual: cluster }.into());
     }
     // A follower may lack the permission to read objects, so an unreadable base is not an error.
     let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
-    if arguments.recipient.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
-        let why = format!("{folder} holds an encrypted archive. Specify --recipient, or follow into a new path");
-        return Err(CommandError::new(Exit::Usage, why));
+    if job.recipients.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
+        return Err(Mistake::EncryptedArchive(folder.to_string()).into());
     }
     if let Location::Local(directory) = folder {
         remove_unlocked_parts(directory, |name| Object::parse(name).is_some());
     }
     Ok(catalog)
-}
-
-fn cluster_of(global: &Global) -> Result<ClusterId, CommandError> {
-    let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
-    cluster.map_err(|error| CommandError::unreachable("", error))
 }
 
 impl Worker {
@@ -162,9 +164,9 @@ impl Worker {
             for task in tasks {
                 let result = self.perform(&task, &mut connection);
                 match &result {
-                    Ok(_) if next_reminder.take().is_some() => notice(format_args!("{name} works again")),
+                    Ok(_) if next_reminder.take().is_some() => (self.job.notify)(Notice::TaskWorksAgain { name }),
                     Err(error) if next_reminder <= Some(clock.now()) => {
-                        notice(format_args!("warning: {name} fails, and is tried again: {error}"));
+                        (self.job.notify)(Notice::TaskFails { name, error });
                         next_reminder = Some(clock.now() + REMINDER_INTERVAL);
                     }
                     _ => {}
@@ -177,8 +179,8 @@ impl Worker {
         (sender, thread::spawn(work))
     }
 
-    fn perform(&self, task: &Task, connection: &mut Option<iosdb_client::Store>) -> Result<Done, CommandError> {
-        let (mut done, recipients) = (Done::default(), &self.arguments.recipient[..]);
+    fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<Done, BackupError> {
+        let (mut done, recipients) = (Done::default(), &self.job.recipients[..]);
         match task {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.ask(connection, *request)?),
             Task::Store(object, content) => {
@@ -188,14 +190,11 @@ impl Worker {
                 writer.finish()?;
             }
             Task::TakeBase => {
-                let copy =
-                    copy_from_any_source(&self.global, &self.arguments, Destination::Base(&self.folder, self.cluster))?;
-                notice(format_args!(
-                    "{}: new base at revision {}, {} bytes",
-                    self.folder, copy.head.revision, copy.bytes
-                ));
+                let copy = copy_from_any_source(&self.job, Destination::Base(&self.folder, self.cluster))?;
+                let (folder, revision) = (&self.folder, copy.head.revision);
+                (self.job.notify)(Notice::NewBase { folder, revision, bytes: copy.bytes });
                 done.base = copy.point;
-                if self.arguments.keep_for.is_some() {
+                if self.schedule.keep_for.is_some() {
                     done.listed = self.list();
                 }
             }
@@ -208,7 +207,7 @@ impl Worker {
     /// fail, the follower would repeat that task and store another base.
     fn list(&self) -> Vec<Object> {
         let names = self.folder.list().unwrap_or_else(|error| {
-            notice(format_args!("warning: {error}. Files of failed uploads may outlive --keep-for"));
+            (self.job.notify)(Notice::NotListed { error });
             Vec::new()
         });
         let objects = names.iter().filter_map(|name| Object::parse(name));
@@ -217,14 +216,14 @@ impl Worker {
 
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
     /// first reply. That is enough, because a client never switches to another cluster after its first reply.
-    fn ask(&self, connection: &mut Option<iosdb_client::Store>, request: BackupRequest) -> Result<Bytes, CommandError> {
+    fn ask(&self, connection: &mut Option<Store>, request: BackupRequest) -> Result<Bytes, BackupError> {
         if let Some(connection) = connection {
-            return ask(connection, request);
+            return Ok(ask(connection, Operation::Backup(request))?.reply);
         }
-        let new_connection = connection::open(&self.global)?;
-        let reply = ask(&new_connection, request)?;
-        if cluster_of(&self.global)? != self.cluster {
-            return Err(CommandError::new(Exit::Unreachable, "another cluster answers at these addresses"));
+        let new_connection = self.job.connect()?;
+        let reply = ask(&new_connection, Operation::Backup(request))?.reply;
+        if self.job.cluster_id()? != self.cluster {
+            return Err(BackupError::OtherCluster);
         }
         *connection = Some(new_connection);
         Ok(reply)

@@ -1,16 +1,13 @@
 //! The target of a backup: a stream, an object in S3, or a file that has a temporary name until it is complete.
 
-use super::{
-    file::{io_error, is_in_series},
+use crate::{
+    durable::{directory_of, sync_parent},
+    error::{BackupError, Mistake, io_error},
     input::{is_backup, is_encrypted},
     keys::{Output, Recipient},
     location::Location,
     s3::{S3Path, Upload},
-};
-use crate::{
-    durable::{directory_of, sync_parent},
-    exit::{CommandError, Exit},
-    output::{data, notice},
+    series::is_in_series,
     temporary::TemporaryPath,
 };
 use flate2::{Compression, write::GzEncoder};
@@ -43,38 +40,38 @@ pub enum Target {
 impl Target {
     /// Classifies a path. Fails if the path names something that a backup must not overwrite. Also removes the `.part`
     /// files that were left behind when earlier backups to this path were killed.
-    pub fn of(path: &Path) -> Result<Self, CommandError> {
+    pub fn of(path: &Path) -> Result<Self, BackupError> {
         if let Location::S3(object) = Location::of(path)? {
             return Ok(Self::Object(object));
         }
-        let invalid = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
+        let invalid = |mistake: fn(PathBuf) -> Mistake| Err(mistake(path.to_owned()).into());
         let existing = fs::metadata(path).ok();
         if path.as_os_str() == "-" || existing.as_ref().is_some_and(is_stdout) {
-            return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
+            return if io::stdout().is_terminal() { invalid(Mistake::TerminalOutput) } else { Ok(Self::Stdout) };
         }
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match existing {
             existing if is_directory_name || existing.as_ref().is_some_and(Metadata::is_dir) => {
-                invalid(format!("is a directory. Specify a file in it, such as {}", path.join("ios.backup").display()))
+                invalid(Mistake::Directory)
             }
             Some(existing) if existing.file_type().is_fifo() || existing.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
             }
             // An empty file is safe to overwrite; `mktemp` creates such files.
             Some(existing) if !existing.is_file() || existing.len() > 0 && !holds_backup(path) => {
-                invalid("exists and is not a backup. Choose another name".to_owned())
+                invalid(Mistake::WouldOverwrite)
             }
             _ => {
                 let follow_link = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
                 let resolved = std::iter::successors(Some(path.to_owned()), follow_link).take(LINKS_MAX).last();
                 let resolved = resolved.filter(|file| !file.is_symlink()).inspect(|file| remove_abandoned(file));
-                resolved.map_or_else(|| invalid("is a loop of symbolic links".to_owned()), |file| Ok(Self::File(file)))
+                resolved.map_or_else(|| invalid(Mistake::LinkLoop), |file| Ok(Self::File(file)))
             }
         }
     }
 
     /// The target for a file whose name this program has chosen. Skips the checks of [`Target::of`].
-    pub(super) fn new_file(location: Location) -> Self {
+    pub(crate) fn new_file(location: Location) -> Self {
         match location {
             Location::Local(path) => Self::File(path),
             Location::S3(object) => Self::Object(object),
@@ -84,15 +81,6 @@ impl Target {
     pub fn is_stream(&self) -> bool {
         matches!(self, Self::Stream(_) | Self::Stdout)
     }
-
-    /// Prints text for the user: to standard output, or to standard error if the backup goes to standard output.
-    pub fn print(&self, text: &str) -> Result<(), CommandError> {
-        if matches!(self, Self::Stdout) {
-            notice(text);
-            return Ok(());
-        }
-        data(format!("{text}\n").as_bytes())
-    }
 }
 
 /// Whether the file is a backup. An encrypted file cannot be read without its key, so it counts as a backup if its name
@@ -100,11 +88,6 @@ impl Target {
 fn holds_backup(path: &Path) -> bool {
     File::open(path).is_ok_and(is_backup)
         || path.extension() == Some("backup".as_ref()) && File::open(path).is_ok_and(is_encrypted)
-}
-
-fn terminal_error(path: &Path) -> CommandError {
-    let why = "is a terminal, and a backup is binary. Specify a file, or redirect the output";
-    CommandError::new(Exit::Usage, format!("{} {why}", path.display()))
 }
 
 fn stdout() -> io::Result<File> {
@@ -118,7 +101,7 @@ fn is_stdout(file: &Metadata) -> bool {
 
 /// Writes a backup or a segment of an archive. The data is compressed with gzip, and then encrypted if there are
 /// recipients (public keys). Dropping the writer before [`Writer::finish`] removes the unfinished file.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     compressor: GzEncoder<Vec<u8>>,
     output: Output<Sink>,
     /// For error messages.
@@ -131,13 +114,13 @@ enum Sink {
 }
 
 impl Writer {
-    pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, CommandError> {
+    pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, BackupError> {
         let (sink, location) = Sink::open(target)?;
         let output = Output::new(sink, recipients).map_err(location.error("write"))?;
         Ok(Self { compressor: GzEncoder::new(Vec::new(), Compression::fast()), output, location })
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         if bytes.is_empty() {
             return Ok(());
         }
@@ -149,7 +132,7 @@ impl Writer {
     }
 
     /// Makes the file durable under its name. Returns its length.
-    pub fn finish(mut self) -> Result<u64, CommandError> {
+    pub fn finish(mut self) -> Result<u64, BackupError> {
         self.compressor.try_finish().expect("the compressor writes to memory");
         self.drain()?;
         match self.output.finish().map_err(self.location.error("write"))? {
@@ -158,7 +141,7 @@ impl Writer {
         }
     }
 
-    fn drain(&mut self) -> Result<(), CommandError> {
+    fn drain(&mut self) -> Result<(), BackupError> {
         self.output.write_all(&std::mem::take(self.compressor.get_mut())).map_err(self.location.error("write"))
     }
 }
@@ -187,7 +170,7 @@ struct FileWriter {
 }
 
 impl Sink {
-    fn open(target: &Target) -> Result<(Self, Location), CommandError> {
+    fn open(target: &Target) -> Result<(Self, Location), BackupError> {
         let (file, path, temporary_file) = match target {
             Target::Object(object) => {
                 return Ok((Self::Object(Upload::new(object.clone())), Location::S3(object.clone())));
@@ -197,7 +180,7 @@ impl Sink {
                 // The only way to tell whether a device is a terminal is to open it first.
                 let file = File::options().write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed()).open(path);
                 if file.as_ref().is_ok_and(File::is_terminal) {
-                    return Err(terminal_error(path));
+                    return Err(Mistake::TerminalOutput(path.to_owned()).into());
                 }
                 (file, path.as_path(), None)
             }
@@ -238,7 +221,7 @@ impl FileWriter {
     }
 
     /// Syncs the backup if it is a file, and gives a temporary file its final name. Returns the length of the backup.
-    fn finish(self) -> Result<u64, CommandError> {
+    fn finish(self) -> Result<u64, BackupError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
             self.file.sync_all().map_err(io_error("write", &self.path))?;
@@ -260,7 +243,7 @@ pub fn remove_abandoned(path: &Path) {
     });
 }
 
-pub(super) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
+pub(crate) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part")
             .and_then(|name| name.rsplit_once('.'))
@@ -275,7 +258,7 @@ pub(super) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> 
             && let Err(error) = fs::remove_file(entry.path())
             && error.kind() != ErrorKind::NotFound
         {
-            notice(format_args!("ios: cannot remove the unfinished backup {}: {error}", entry.path().display()));
+            tracing::error!("cannot remove the unfinished backup {}: {error}", entry.path().display());
         }
     }
 }
@@ -289,7 +272,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("thesis.tex");
         fs::write(&path, b"precious").unwrap();
-        assert!(Target::of(&path).err().unwrap().message.contains("is not a backup"));
+        assert!(matches!(Target::of(&path), Err(BackupError::Mistake(Mistake::WouldOverwrite(_)))));
         let path = root.path().join("all.ios");
         let mut writer = Writer::open(&Target::of(&path).unwrap(), &[]).unwrap();
         writer.write(b"half of it").unwrap();

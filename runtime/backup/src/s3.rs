@@ -1,9 +1,6 @@
 //! An S3 client that lists, reads, writes and deletes objects. The usual `AWS_*` environment variables configure it.
 
-use crate::{
-    exit::{CommandError, Exit},
-    output::notice,
-};
+use crate::error::{Mistake, S3Mistake};
 use rusty_s3::{
     Bucket, Credentials, Method, S3Action, UrlStyle,
     actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2},
@@ -50,11 +47,11 @@ fn variable(names: &[&str]) -> Option<String> {
 }
 
 impl Client {
-    fn new(name: &str) -> Result<Self, String> {
+    fn new(name: &str) -> Result<Self, S3Mistake> {
         if name.is_empty() {
-            return Err("expected s3://BUCKET/PATH".to_owned());
+            return Err(S3Mistake::NoBucket);
         }
-        let credentials = Credentials::from_env().ok_or("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        let credentials = Credentials::from_env().ok_or(S3Mistake::NoCredentials)?;
         let region = variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or("us-east-1".to_owned());
         let url = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
         // A bucket name with dots cannot be part of the host name, because AWS's wildcard certificate would not match.
@@ -64,8 +61,8 @@ impl Client {
             Some(("http", _)) => Vec::new(),
             Some(("https", _)) => Some(rustls_native_certs::load_native_certs().certs)
                 .filter(|roots| !roots.is_empty())
-                .ok_or("this machine trusts no certificate authority; install ca-certificates, or set SSL_CERT_FILE")?,
-            _ => return Err("AWS_ENDPOINT_URL must begin with https:// or http://".to_owned()),
+                .ok_or(S3Mistake::NoAuthorities)?,
+            _ => return Err(S3Mistake::Scheme),
         };
         let roots: Vec<_> = roots.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
         #[expect(deprecated, reason = "the provider with post-quantum algorithms takes far longer to compile")]
@@ -79,8 +76,10 @@ impl Client {
             .timeout_connect(Some(TIMEOUT))
             .timeout_per_read(Some(TIMEOUT))
             .timeout_per_write(Some(TIMEOUT));
-        let endpoint = url.parse().map_err(|error| format!("{url}: {error}"))?;
-        let bucket = Bucket::new(endpoint, style, name.to_owned(), region).map_err(|error| error.to_string())?;
+        let invalid = |error| S3Mistake::Url { url: url.clone(), error };
+        let endpoint = url.parse().map_err(io::Error::other).map_err(invalid)?;
+        let bucket =
+            Bucket::new(endpoint, style, name.to_owned(), region).map_err(io::Error::other).map_err(invalid)?;
         Ok(Self { agent: config.build().into(), bucket, credentials })
     }
 
@@ -132,17 +131,16 @@ impl fmt::Display for S3Path {
 
 impl S3Path {
     /// Parses what follows `s3://`.
-    pub fn parse(text: &str) -> Result<Self, CommandError> {
+    pub fn parse(text: &str) -> Result<Self, Mistake> {
+        let mistake = |why| Mistake::S3 { path: text.to_owned(), why };
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
         // A path segment that is empty, `.` or `..` may be normalized away in the URL of an object, but it stays in the
         // prefix of a listing. The listing would then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
-            let why = format!("s3://{text}: no part of the path may be empty, `.` or `..`");
-            return Err(CommandError::new(Exit::Usage, why));
+            return Err(mistake(S3Mistake::Path));
         }
-        let client = Client::new(name).map_err(|why| CommandError::new(Exit::Usage, format!("s3://{text}: {why}")));
-        Ok(Self { client: Arc::new(client?), key: key.to_owned() })
+        Ok(Self { client: Arc::new(Client::new(name).map_err(mistake)?), key: key.to_owned() })
     }
 
     pub fn join(&self, name: &str) -> Self {
@@ -257,7 +255,7 @@ impl Drop for Upload {
         let S3Path { client, key } = &self.path;
         let abort = |id| client.send(&client.bucket.abort_multipart_upload(Some(&client.credentials), key, id), b"");
         if let Some(Err(error)) = self.id.as_deref().map(abort) {
-            notice(format_args!("ios: cannot remove the unfinished upload of {}: {error}", self.path));
+            tracing::error!("cannot remove the unfinished upload of {}: {error}", self.path);
         }
     }
 }
@@ -269,7 +267,7 @@ mod tests {
     #[test]
     fn a_path_that_a_listing_would_miss_is_refused() {
         for text in ["bucket/a//b", "bucket/./a", "bucket/a/../b"] {
-            assert!(S3Path::parse(text).is_err_and(|error| error.message.contains("no part of the path")), "{text}");
+            assert!(matches!(S3Path::parse(text), Err(Mistake::S3 { why: S3Mistake::Path, .. })), "{text}");
         }
     }
 }

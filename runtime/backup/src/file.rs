@@ -1,15 +1,11 @@
-//! Backup files: naming and pruning a series of backups, and reading a backup while verifying its checksum.
+//! Writes a backup file, and reads one while verifying its checksum.
 
-use super::{
+use crate::{
+    error::{BackupError, Defect, Mistake},
     input,
     keys::Identities,
     location::Location,
     target::{Target, Writer},
-};
-use crate::{
-    durable::directory_of,
-    exit::{CommandError, Exit},
-    output::notice,
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
@@ -19,21 +15,14 @@ use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Store,
     files::{
-        backup::{Checksum, Encoder, FORMAT, HEAD_MAX, Head, other_format},
+        backup::{Checksum, Encoder, HEAD_MAX, Head, other_format},
         export,
     },
 };
-use std::{
-    io::{self, BufRead, BufReader, ErrorKind, Read},
-    path::{Path, PathBuf},
-};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
-/// The base name of the backups that are written to a folder. [`dated_path`] adds the date of each backup to this name.
-pub const FOLDER_SERIES: &str = "ios.backup";
 /// The size of one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
-/// The length of the date in a file name, such as `20261222T134006Z`.
-const DATE_LENGTH: usize = 16;
 
 /// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
 /// `member` as its origin.
@@ -42,7 +31,7 @@ pub fn write(
     (cluster, member): (ClusterId, NodeId),
     state: &mut Machine<Store>,
     history: &ConfigurationHistory,
-) -> Result<Head, CommandError> {
+) -> Result<Head, BackupError> {
     let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
     let (mut encoder, head_bytes) = Encoder::begin(&head);
     let mut writer = Writer::open(target, &[])?;
@@ -56,59 +45,6 @@ pub fn write(
     writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
     writer.finish().map(|_| head)
 }
-
-pub(super) fn io_error(action: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
-    let action = format!("{action} {}", path.display());
-    move |error| CommandError::system(&action, error)
-}
-
-// ---- Series of backups.
-
-/// The name of a backup in a series: `path` with the date before its extension. `time` is formatted like
-/// `2026-12-22T13:40:06Z`, as in [`Head`].
-pub fn dated_path(path: &Path, time: &str) -> PathBuf {
-    let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
-    let (stem, suffix) = name_parts(path);
-    path.with_file_name(format!("{stem}-{date}{suffix}"))
-}
-
-/// Splits a file name into its stem and its extension, including the dot. In a series, the date goes between the two.
-fn name_parts(path: &Path) -> (String, String) {
-    let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    let suffix = path.extension().map_or(String::new(), |extension| format!(".{}", extension.to_string_lossy()));
-    (stem, suffix)
-}
-
-/// Whether `name` has the form that [`dated_path`] gives to the file name of `path`.
-pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
-    let (stem, suffix) = name_parts(path);
-    let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&suffix));
-    date.is_some_and(|date| {
-        let fits_format = |(position, letter): (usize, char)| match position {
-            8 => letter == 'T',
-            15 => letter == 'Z',
-            _ => letter.is_ascii_digit(),
-        };
-        date.len() == DATE_LENGTH && date.chars().enumerate().all(fits_format)
-    })
-}
-
-/// Deletes the oldest backups of a series, so that `keep` remain, including `new_backup`. Files with a later date than
-/// `new_backup` are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
-pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), CommandError> {
-    let folder = Location::of(directory_of(path))?;
-    let mut names = folder.list()?;
-    names.retain(|name| is_in_series(path, name));
-    names.sort_unstable();
-    let first_later = names.partition_point(|name| Some(name.as_ref()) <= new_backup.file_name());
-    if let Some(later) = names.split_off(first_later).last() {
-        notice(format_args!("warning: {later} has a later date than the new backup, so it is kept. Check the clock"));
-    }
-    let surplus = names.len().saturating_sub(keep);
-    names[..surplus].iter().try_for_each(|name| folder.join(name).delete())
-}
-
-// ---- Reading.
 
 /// A complete backup with a valid checksum.
 pub struct Backup {
@@ -154,9 +90,8 @@ pub fn read(
     file: &Location,
     identities: Option<&Identities>,
     configuration: &Configuration,
-) -> Result<Backup, CommandError> {
-    let (invalid, damaged, unreadable) =
-        (|why| input::invalid(file, why), || input::damaged(file), input::unreadable(file));
+) -> Result<Backup, BackupError> {
+    let (damaged, unreadable) = (|| file.defective(Defect::Damaged), file.unreadable());
     let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, identities)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
@@ -165,16 +100,11 @@ pub fn read(
         if !ends_with_checksum(line.as_slice().chain(input)).map_err(unreadable)? {
             return Err(damaged());
         }
-        let why =
-            format!("has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it");
-        return Err(CommandError { exit: Exit::Usage, ..invalid(&why) });
+        return Err(Mistake::OtherFormat { name: file.input_name(), format }.into());
     }
     let Some(head) = Head::parse(&line) else {
         let is_export = String::from_utf8_lossy(&line).contains(export::FORMAT);
-        return Err(invalid(match is_export {
-            true => "is an export. Write its keys into a running cluster with `ios import`",
-            false => "is not a backup, or its beginning is damaged",
-        }));
+        return Err(file.defective(if is_export { Defect::Export } else { Defect::NotABackup }));
     };
     let mut checksum = Checksum::default();
     checksum.add(&line);
@@ -212,27 +142,4 @@ pub fn read(
         return Err(damaged());
     }
     Ok(Backup { head, bytes: bytes + (line.len() + trailer.len()) as u64, state, configuration: source_configuration })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-
-    #[test]
-    fn only_the_oldest_backups_of_a_series_are_deleted() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("all.ios");
-        let times = ["2026-12-22T13:40:06Z", "2026-12-22T13:40:05Z", "2027-01-01T00:00:00Z", "2026-02-22T13:40:06Z"];
-        let series = times.map(|time| dated_path(&path, time));
-        assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z.ios");
-        let others = ["all.ios", "all-20251222T134006Z.io", "all-20251222T13400Z.ios", "x-20251222T134006Z.ios"];
-        let others = others.map(|name| root.path().join(name));
-        series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
-        delete_oldest(&path, &series[2], 5).unwrap();
-        assert!(series.iter().all(|file| file.exists()));
-        delete_oldest(&path, &series[2], 2).unwrap();
-        assert_eq!(series.each_ref().map(|file| file.exists()), [true, false, true, false]);
-        assert!(others.iter().all(|file| file.exists()));
-    }
 }

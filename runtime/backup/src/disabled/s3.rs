@@ -1,7 +1,6 @@
 //! Takes the place of `s3.rs` in a build without S3. Every path is refused, so these types have no values.
 
-use super::NO_EXTRAS;
-use crate::exit::{CommandError, Exit};
+use crate::error::Mistake;
 use std::{convert::Infallible, fmt, io};
 
 #[derive(Clone)]
@@ -14,8 +13,8 @@ impl fmt::Display for S3Path {
 }
 
 impl S3Path {
-    pub fn parse(text: &str) -> Result<Self, CommandError> {
-        Err(CommandError::new(Exit::Usage, format!("s3://{text}: {NO_EXTRAS}")))
+    pub fn parse(_: &str) -> Result<Self, Mistake> {
+        Err(Mistake::NoExtras)
     }
 
     pub fn join(&self, _: &str) -> Self {

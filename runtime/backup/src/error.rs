@@ -1,0 +1,192 @@
+//! Why a backup cannot be taken or read. Files and folders are named as a person would write them.
+
+use iosdb_client::{MemberError, MemberErrors, Refusal, StoreError, Unreachable, WhyNotDone};
+use iosdb_config::ConfigError;
+use iosdb_core::{ClusterId, Revision};
+use iosdb_store::{
+    archive::{FollowError, Period, Uncovered, Until},
+    files::backup::FORMAT,
+};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+const NO_EXTRAS: &str =
+    "this build has neither S3 nor encryption. For both, run: cargo build --release --features backup-extras";
+const ROLE_ADVICE: &str = ". A backup needs the role ios:backup";
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error(transparent)]
+    Mistake(#[from] Mistake),
+    #[error("{name} {defect}")]
+    Defective { name: String, defect: Defect },
+    #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_advice(folder, why))]
+    Uncovered { folder: String, at: Option<Until>, why: Uncovered },
+    #[error("{error}. This file has the changes from {period}")]
+    Segment { error: Box<BackupError>, period: Period },
+    #[error("cannot {action} {name}: {error}")]
+    Io { action: &'static str, name: String, error: io::Error },
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("{0}. With --stale, a backup needs no quorum: it copies the current state of one member")]
+    NoRevision(RequestError),
+    #[error("no backup was taken: {0}")]
+    Unreachable(#[from] Unreachable),
+    #[error("no backup was taken: {0}{ROLE_ADVICE}")]
+    Denied(MemberError),
+    #[error("another cluster answers at these addresses")]
+    OtherCluster,
+    #[error("no backup was taken: no member that answers has reached revision {0}")]
+    NoSource(Revision),
+    #[error("no backup was taken: {0}")]
+    CopiesFailed(MemberErrors),
+    /// A member has failed during a copy to a stream, which cannot be rewound.
+    #[error("the backup is cut off: {member}: {error}. Run the command again")]
+    StreamCutOff { member: String, error: io::Error },
+    #[error("a thread of the follower has ended")]
+    ThreadEnded,
+}
+
+/// A mistake of the caller, which no retry corrects.
+#[derive(Debug, thiserror::Error)]
+pub enum Mistake {
+    #[error(transparent)]
+    Config(ConfigError),
+    #[error("{NO_EXTRAS}")]
+    NoExtras,
+    #[error("{0} is encrypted, but {NO_EXTRAS}")]
+    EncryptedWithoutExtras(String),
+
+    #[error("{0} is neither a local path nor s3://BUCKET/PATH")]
+    UnknownScheme(String),
+    #[error("s3://{path}: {why}")]
+    S3 { path: String, why: S3Mistake },
+    #[error("standard input is a terminal. Specify a backup file, or pipe one in")]
+    TerminalInput,
+    #[error("{0} is a terminal, and a backup is binary. Specify a file, or redirect the output")]
+    TerminalOutput(PathBuf),
+    #[error("{0} is a directory. Specify a file in it, such as {example}", example = .0.join("ios.backup").display())]
+    Directory(PathBuf),
+    #[error("{0} exists and is not a backup. Choose another name")]
+    WouldOverwrite(PathBuf),
+    #[error("{0} is a loop of symbolic links")]
+    LinkLoop(PathBuf),
+    #[error("{0} holds no archive, and no file ios-DATE.backup. Give the path of a backup file")]
+    EmptyFolder(String),
+    #[error("{name} has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it")]
+    OtherFormat { name: String, format: String },
+    #[error("--every and --keep write files with a date in the name. Specify a file, not a stream")]
+    SeriesInStream,
+
+    #[error("--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH")]
+    ArchiveInFile,
+    #[error(
+        "{folder} holds the archive of the cluster {archived}, but this cluster is {actual}. Even a restored cluster \
+         needs a new path"
+    )]
+    ForeignArchive { folder: String, archived: ClusterId, actual: ClusterId },
+    #[error("{0} holds an encrypted archive. Specify --recipient, or follow into a new path")]
+    EncryptedArchive(String),
+    #[error("{folder}: {error}")]
+    Diverged { folder: String, error: FollowError },
+
+    #[error("expected a public key of age, such as `age-keygen` prints: age1...")]
+    NotARecipient,
+    #[error("--recipient: {0}")]
+    Recipients(io::Error),
+    #[error("--identity {path}: {error}")]
+    Identities { path: PathBuf, error: io::Error },
+    #[error("{0} is encrypted. Specify its key with --identity FILE")]
+    NoIdentity(String),
+    #[error("{0} is encrypted for another key, which is not given by --identity")]
+    WrongIdentity(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum S3Mistake {
+    #[error("expected s3://BUCKET/PATH")]
+    NoBucket,
+    #[error("no part of the path may be empty, `.` or `..`")]
+    Path,
+    #[error("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")]
+    NoCredentials,
+    #[error("this machine trusts no certificate authority; install ca-certificates, or set SSL_CERT_FILE")]
+    NoAuthorities,
+    #[error("AWS_ENDPOINT_URL must begin with https:// or http://")]
+    Scheme,
+    #[error("{url}: {error}")]
+    Url { url: String, error: io::Error },
+}
+
+/// What is wrong with the content of a file or a folder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Defect {
+    #[error("is damaged: its content does not match its checksum")]
+    Damaged,
+    #[error("is cut off: its end is missing")]
+    CutOff,
+    #[error("is not a backup, or its beginning is damaged")]
+    NotABackup,
+    #[error("is an export. Write its keys into a running cluster with `ios import`")]
+    Export,
+    #[error("does not hold the state that its name says")]
+    Misnamed,
+    #[error("holds only revision {0}. Give that number, or an archive from `ios backup --follow`")]
+    OnlyRevision(Revision),
+    #[error("mixes the archives of two clusters. Move away the files of {0} or those of {1}")]
+    TwoClusters(ClusterId, ClusterId),
+    #[error("has timestamps in the future after revision {0}. Give a revision instead")]
+    FutureTimestamps(Revision),
+    #[error("has no usable base")]
+    NoBase,
+}
+
+/// A request to the cluster has failed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{error}{}{}",
+    connections.lines().map(|line| format!("; {line}")).collect::<String>(),
+    if self.is_denial() { ROLE_ADVICE } else { "" }
+)]
+pub struct RequestError {
+    pub error: StoreError,
+    /// The failed connections, if the request has timed out.
+    pub connections: MemberErrors,
+}
+
+impl RequestError {
+    fn is_denial(&self) -> bool {
+        use WhyNotDone::{Deadline, Refused};
+        matches!(
+            self.error,
+            StoreError::NotDone(Refused(Refusal::Denied(_)) | Deadline { last: Some(Refusal::Denied(_)) })
+        )
+    }
+}
+
+impl From<ConfigError> for BackupError {
+    fn from(error: ConfigError) -> Self {
+        Mistake::Config(error).into()
+    }
+}
+
+pub(crate) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    move |error| BackupError::Io { action, name: path.display().to_string(), error }
+}
+
+fn state(at: Option<Until>) -> String {
+    match at {
+        None => "the newest state".to_owned(),
+        Some(Until::Revision(revision)) => format!("the state at {revision}"),
+        Some(Until::Time(time)) => format!("the state at {time}"),
+    }
+}
+
+fn coverage_advice(folder: &str, why: &Uncovered) -> String {
+    match why {
+        Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
+        _ => format!("`ios backup inspect {folder}` shows what it covers"),
+    }
+}

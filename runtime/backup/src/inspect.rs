@@ -1,0 +1,122 @@
+//! Reads every byte of a folder of backups or an archive, and finds what is damaged.
+
+use crate::{
+    Archive,
+    error::{BackupError, Defect},
+    file::{Backup, Contents},
+};
+use iosdb_core::ClusterId;
+use iosdb_store::{
+    archive::{Catalog, Object, Plan, Replay, Until},
+    files::backup::Head,
+};
+use std::collections::BTreeSet;
+
+pub struct Inspection {
+    /// The undamaged backups that are not part of the archive, oldest first.
+    pub backups: Vec<PlainBackup>,
+    /// The undamaged part of the archive, if the folder has an archive.
+    pub intact: Option<Catalog>,
+    pub damage: Vec<BackupError>,
+}
+
+pub struct PlainBackup {
+    pub name: String,
+    pub head: Head,
+    pub keys: usize,
+}
+
+impl Archive {
+    /// Checks all files of the folder. Damage is part of the result, and no error.
+    pub fn inspect(&self) -> Result<Inspection, BackupError> {
+        let (mut damage, mut backups) = (Damage::default(), Vec::new());
+        for name in &self.backups {
+            if let Some(Backup { head, state, .. }) = damage.check(self.read_backup(&self.location.join(name)))? {
+                backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
+            }
+        }
+        let intact = self.catalog.as_ref().map(|catalog| intact_objects(self, catalog, &mut damage)).transpose()?;
+        if intact.as_ref().is_some_and(|intact| intact.covered().is_empty()) {
+            damage.0.push(self.location.defective(Defect::NoBase));
+        }
+        Ok(Inspection { backups, intact, damage: damage.0 })
+    }
+}
+
+/// The errors about damaged files.
+#[derive(Default)]
+struct Damage(Vec<BackupError>);
+
+impl Damage {
+    /// If `result` reports a damaged file, records it and returns `None`. Passes on every other error, such as
+    /// a wrong key or a broken connection.
+    fn check<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+        match result {
+            Err(error @ BackupError::Defective { .. }) => {
+                self.0.push(error);
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+}
+
+fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), BackupError> {
+    match object {
+        Object::Base(base) => {
+            let plan = Plan { cluster, base, segments: Vec::new(), until: Until::Revision(base.revision) };
+            archive.replay(&plan, None).map(drop)
+        }
+        Object::Segment(segment) => {
+            let file = archive.location.join(&object.name(cluster));
+            Replay::verify(cluster, segment, &archive.read_segment(&file)?)
+                .map(drop)
+                .map_err(|_| file.defective(Defect::Damaged))
+        }
+    }
+}
+
+/// Returns a catalog of the archive's undamaged objects, that is, its bases and segments. `ios backup --follow` may
+/// delete an old object before this function reads it. That is not an error; the object is left out.
+fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, BackupError> {
+    let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
+    let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
+    let mut intact = Vec::new();
+    while let Some(object) = unread.pop_first() {
+        match damage.check(verify(archive, catalog.cluster, object)) {
+            Ok(verified) => intact.extend(verified.map(|()| object)),
+            Err(error) => {
+                let names = archive.location.list()?;
+                let still_present: BTreeSet<_> = names.iter().filter_map(|name| Some(Object::parse(name)?.1)).collect();
+                if still_present.contains(&object) {
+                    return Err(error);
+                }
+                unread.retain(|object| still_present.contains(object));
+                intact.retain(|object| still_present.contains(object));
+            }
+        }
+    }
+    Ok(Catalog::new(catalog.cluster, intact))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use iosdb_core::{Revision, UnixTime};
+    use iosdb_store::archive::Point;
+    use std::{fs, sync::Arc};
+
+    #[test]
+    fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_damage() {
+        let (root, mut damage) = (tempfile::tempdir().unwrap(), Damage::default());
+        let [pruned, damaged] = [1, 2].map(|position| {
+            let name = Object::Base(Point { position, time: UnixTime(1), revision: Revision(1) }).name(ClusterId(7));
+            fs::write(root.path().join(&name), b"").unwrap();
+            name
+        });
+        let archive = Archive::open(root.path(), None, Arc::new(|_| ())).unwrap();
+        fs::remove_file(root.path().join(pruned)).unwrap();
+        intact_objects(&archive, archive.catalog.as_ref().unwrap(), &mut damage).unwrap();
+        assert!(matches!(&damage.0[..], [error] if error.to_string().contains(&damaged)), "{:?}", damage.0);
+    }
+}

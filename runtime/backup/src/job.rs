@@ -1,0 +1,320 @@
+//! Copies the state of a running cluster to a target.
+//!
+//! A backup holds every write that was acknowledged before the command began. The command gets the current revision by
+//! a linearizable read, then requests a snapshot from a member that has reached that revision. It prefers followers,
+//! to keep load off the leader. If the member fails during the copy, the command retries with another member, unless
+//! the target is a stream.
+
+use crate::{
+    error::{BackupError, Mistake, RequestError},
+    keys::{self, Recipient},
+    location::Location,
+    notice::{Notice, Notify},
+    series::{FOLDER_SERIES, dated_path, delete_oldest},
+    snapshot_copy::SnapshotCopy,
+    target::{Target, Writer, remove_abandoned},
+};
+use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_core::{
+    ClusterId, Revision, Span, UnixTime,
+    message::{Role, Status},
+    service::SnapshotError,
+};
+use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_operator::{
+    Cluster,
+    members::{self, PolledMember},
+};
+use iosdb_store::{
+    Operation, Transaction,
+    archive::{BackupRequest, Object, Point},
+    encode_list,
+    files::backup::{Encoder, Head, utc},
+};
+use std::{
+    cmp::Reverse,
+    io,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+/// Delay before the members are queried again.
+const RETRY_DELAY: Span = Span::millis(100);
+/// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
+/// keeps reading.
+const THROTTLE_MAX: Span = Span::millis(50);
+/// The delay before a failed backup of a series (`--every`) is retried. If the interval of the series is shorter, that
+/// interval is used instead.
+pub const SERIES_RETRY_DELAY: Span = Span::secs(60);
+/// The command gives up after this many failed copies.
+const FAILED_COPIES_MAX: usize = 6;
+/// The default of `--warn-after` without `--every`. The value suits a daily backup job.
+const WARN_AFTER: Span = Span::secs(48 * 3600);
+/// How many bytes at the start of a backup are searched for its [`Point`], the backup's position in the stream of
+/// changes. If the backup has a point, it is encoded within these bytes.
+const POINT_WITHIN_BYTES: usize = 1 << 20;
+/// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Which cluster is backed up, and how.
+#[derive(Clone)]
+pub struct Job {
+    pub cluster: Cluster,
+    pub client: ClientOptions,
+    /// Without any, files are not encrypted.
+    pub recipients: Vec<Recipient>,
+    /// Copies the state of one member without a quorum. The latest writes may be missing.
+    pub stale: bool,
+    /// The interval at which the caller takes backups, or a follower takes bases. Each gets a file of its own.
+    pub every: Option<Span>,
+    /// How many backups of a series remain.
+    pub keep: Option<u32>,
+    /// The age of the last backup at which the cluster warns; zero for never. The default depends on `every`.
+    pub warn_after: Option<Span>,
+    pub notify: Notify,
+}
+
+/// A complete and durable backup.
+pub struct Taken {
+    /// In a series, this includes the date.
+    pub path: PathBuf,
+    pub target: Target,
+    pub head: Head,
+    /// The length of the stored file.
+    pub bytes: u64,
+}
+
+impl Job {
+    /// Takes one backup into a file, a folder or a stream.
+    pub fn take(&self, path: &Path) -> Result<Taken, BackupError> {
+        keys::check(&self.recipients)?;
+        let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
+        let path = series.as_ref().map_or(path.to_owned(), |series| dated_path(series, &utc(unix_ns())));
+        let target = Target::of(&path)?;
+        let Copied { head, bytes, .. } = copy_from_any_source(self, Destination::Plain(&target))?;
+        if let Some((series, keep)) = series.zip(self.keep) {
+            delete_oldest(&series, &path, keep as usize, &*self.notify)?;
+        }
+        if !self.stale {
+            report(self);
+        }
+        Ok(Taken { path, target, head, bytes })
+    }
+
+    pub(crate) fn cluster_id(&self) -> Result<ClusterId, BackupError> {
+        Ok(find_cluster(&self.cluster.addresses()?, self.cluster.tls.as_ref(), self.cluster.timeout)?)
+    }
+
+    pub(crate) fn connect(&self) -> Result<Store, BackupError> {
+        let Self { cluster, client, .. } = self;
+        let store = Store::with_tls(cluster.addresses()?, cluster.timeout.into(), client.clone(), cluster.tls.clone());
+        Ok(store.map_err(|error| RequestError { error, connections: MemberErrors::default() })?)
+    }
+
+    /// Sends one operation in a session of its own.
+    pub(crate) fn ask_once(&self, operation: Operation<'_>) -> Result<Answer, BackupError> {
+        let store = self.connect()?;
+        let answer = ask(&store, operation);
+        store.with_timeout(CLOSE_TIMEOUT).close();
+        Ok(answer?)
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
+fn wait(duration: Span) {
+    thread::sleep(Duration::from_nanos(duration.0));
+}
+
+pub(crate) fn ask(store: &Store, operation: Operation<'_>) -> Result<Answer, RequestError> {
+    store.send(encode_list(&[operation])).map_err(|error| {
+        let is_timeout = matches!(error, StoreError::NotDone(WhyNotDone::Deadline { .. }) | StoreError::Unknown(_));
+        RequestError {
+            error,
+            connections: if is_timeout { store.connection_errors() } else { MemberErrors::default() },
+        }
+    })
+}
+
+/// Tells the cluster that a backup has just been taken. The backup is valid even if this report fails.
+fn report(job: &Job) {
+    let default_warn_after = job.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
+    let request = BackupRequest::Report {
+        // The store caps this at its own time of day, so the maximum means "now".
+        time: UnixTime(u64::MAX),
+        warn_after: job.warn_after.unwrap_or(default_warn_after),
+    };
+    if let Err(error) = job.ask_once(Operation::Backup(request)) {
+        (job.notify)(Notice::NotRecorded { error });
+    }
+}
+
+/// If the backup belongs to a series, returns the path of the series, which is the backup's path without the date.
+fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
+    let location = Location::of(path)?;
+    if location.is_folder() {
+        return location.make_folder().map(|()| Some(path.join(FOLDER_SERIES)));
+    }
+    let is_series = job.every.is_some() || job.keep.is_some();
+    // An existing file under the undated name is fine: a series never overwrites it.
+    if is_series && !path.is_file() && Target::of(path)?.is_stream() {
+        return Err(Mistake::SeriesInStream.into());
+    }
+    Ok(is_series.then(|| path.to_owned()))
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Destination<'a> {
+    Plain(&'a Target),
+    /// A new base (a full backup) in an archive. The fields are the archive's folder and the archived cluster. The name
+    /// of a base contains its [`Point`], so the name is known only after the copy has begun.
+    Base(&'a Location, ClusterId),
+}
+
+pub(crate) struct Copied {
+    pub head: Head,
+    pub point: Option<Point>,
+    /// The length of the stored file.
+    pub bytes: u64,
+}
+
+/// A member that can provide a snapshot.
+struct Source {
+    endpoint: String,
+    status: Status,
+}
+
+impl Source {
+    fn name(&self) -> String {
+        format!("{} at {}", self.status.node, self.endpoint)
+    }
+}
+
+/// Why a copy has ended early.
+enum CopyError {
+    /// The source member failed, so the copy can be retried with another one.
+    Member(io::Error),
+    /// No retry can help: the target cannot be written, or it is a stream that has received part of a failed copy.
+    File(BackupError),
+}
+
+impl From<io::Error> for CopyError {
+    fn from(error: io::Error) -> Self {
+        Self::Member(error)
+    }
+}
+
+impl From<BackupError> for CopyError {
+    fn from(error: BackupError) -> Self {
+        Self::File(error)
+    }
+}
+
+/// Copies a snapshot from a member that has reached the current revision. With `--stale`, any member will do.
+pub(crate) fn copy_from_any_source(job: &Job, destination: Destination<'_>) -> Result<Copied, BackupError> {
+    let cluster = job.cluster_id()?;
+    let revision = if job.stale { Revision(0) } else { current_revision(job)? };
+    // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
+    let mut writer = match destination {
+        Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
+        Destination::Base(_, archived_cluster) if archived_cluster == cluster => None,
+        Destination::Base(..) => return Err(BackupError::OtherCluster),
+    };
+    let mut clock = Clock::default();
+    let deadline = clock.now() + job.cluster.timeout;
+    let mut errors = MemberErrors::default();
+    loop {
+        for source in sources(job, cluster, revision)? {
+            match copy_from(job, cluster, &source, (destination, &mut writer)) {
+                Ok(copied) => return Ok(copied),
+                Err(CopyError::File(error)) => return Err(error),
+                Err(CopyError::Member(error)) => errors.push(&source.name(), error),
+            }
+        }
+        if errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline {
+            errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
+            return Err(match errors.0.is_empty() {
+                true => BackupError::NoSource(revision),
+                false => BackupError::CopiesFailed(errors),
+            });
+        }
+        wait(RETRY_DELAY);
+    }
+}
+
+/// The current revision, obtained by a linearizable read.
+fn current_revision(job: &Job) -> Result<Revision, BackupError> {
+    match job.ask_once(Transaction::default().operation()) {
+        Err(BackupError::Request(error)) => Err(BackupError::NoRevision(error)),
+        answer => Ok(answer?.revision),
+    }
+}
+
+/// The members that have reached `revision`. The leader comes last, and the others are sorted by descending applied
+/// index.
+fn sources(job: &Job, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, BackupError> {
+    let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
+    let members = members::ask_all(&job.cluster)?;
+    let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
+    if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
+        return Err(BackupError::Denied(why.clone()));
+    }
+    let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
+    sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
+    sources.sort_by_key(|source| (source.status.role == Role::Leader, Reverse(source.status.applied)));
+    Ok(sources)
+}
+
+/// Copies the snapshot of `source`. Takes the already open writer from `unused_writer`, if there is one. Otherwise
+/// opens the target.
+fn copy_from(
+    job: &Job,
+    cluster: ClusterId,
+    source: &Source,
+    (destination, unused_writer): (Destination<'_>, &mut Option<Writer>),
+) -> Result<Copied, CopyError> {
+    let mut copy =
+        SnapshotCopy::begin(cluster, job.cluster.at(&source.endpoint), source.status.applied, job.cluster.timeout)?;
+    let snapshot = copy.snapshot();
+    let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
+    let (mut encoder, mut first_bytes) = Encoder::begin(&head);
+    let target = match destination {
+        Destination::Plain(target) => target,
+        Destination::Base(folder, _) => &loop {
+            if let Some(point) = encoder.point() {
+                break Target::new_file(folder.join(&Object::Base(point).name(cluster)));
+            }
+            let block = copy.next_block()?.filter(|_| first_bytes.len() < POINT_WITHIN_BYTES);
+            let block = block.ok_or_else(|| io::Error::other("its snapshot is older than the archive"))?;
+            first_bytes.extend(encoder.block(&block).map_err(not_a_snapshot)?);
+        },
+    };
+    let mut writer = unused_writer.take().map_or_else(|| Writer::open(target, &job.recipients), Ok)?;
+    writer.write(&first_bytes)?;
+    let point = encoder.point();
+    match write_backup(copy, encoder, writer) {
+        Ok(bytes) => Ok(Copied { head, point, bytes }),
+        // A stream cannot be rewound for a retry.
+        Err(CopyError::Member(error)) if target.is_stream() => {
+            Err(BackupError::StreamCutOff { member: source.name(), error }.into())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn not_a_snapshot(_: SnapshotError) -> io::Error {
+    io::Error::other("the received data is not a snapshot")
+}
+
+fn write_backup(mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
+    let mut clock = Clock::default();
+    let mut started = clock.now();
+    while let Some(block) = copy.next_block()? {
+        writer.write(&encoder.block(&block).map_err(not_a_snapshot)?)?;
+        // Pauses for as long as the copy of the block took, which leaves the member half of its time for other clients.
+        wait(clock.now().since(started).min(THROTTLE_MAX));
+        started = clock.now();
+    }
+    writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
+    Ok(writer.finish()?)
+}

@@ -1,0 +1,35 @@
+//! Backups of a cluster. A [`Job`] takes them, or [follows](follow()) the cluster into an archive. An [`Archive`] reads
+//! and checks both. S3 and encryption need the feature `extras`.
+//!
+//! Calls block, and print nothing: what a person should know arrives as a [`Notice`]. The advice in errors names the
+//! options of `ios`.
+
+mod archive;
+pub mod durable;
+mod error;
+pub mod file;
+mod follow;
+mod input;
+mod inspect;
+mod job;
+#[cfg_attr(not(feature = "extras"), path = "disabled/keys.rs")]
+mod keys;
+mod location;
+mod notice;
+#[cfg_attr(not(feature = "extras"), path = "disabled/s3.rs")]
+mod s3;
+mod series;
+mod snapshot_copy;
+mod target;
+pub mod temporary;
+
+pub use archive::{Archive, future};
+pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
+pub use follow::{Schedule, follow};
+pub use input::is_backup;
+pub use inspect::{Inspection, PlainBackup};
+pub use job::{Job, SERIES_RETRY_DELAY, Taken};
+pub use keys::{Identities, Recipient};
+pub use location::Location;
+pub use notice::{Notice, Notify};
+pub use target::Target;

@@ -1,0 +1,53 @@
+//! Progress, and problems that do not end the work.
+
+use crate::{BackupError, Location};
+use iosdb_core::Revision;
+use iosdb_store::archive::FollowError;
+use std::{fmt, sync::Arc};
+
+/// Receives the notices, on any thread.
+pub type Notify = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
+
+pub enum Notice<'a> {
+    ArchiveBegins { folder: &'a Location },
+    ArchiveContinues { folder: &'a Location, revision: Revision },
+    NewBase { folder: &'a Location, revision: Revision, bytes: u64 },
+    TaskFails { name: &'a str, error: &'a BackupError },
+    TaskWorksAgain { name: &'a str },
+    Follower { error: FollowError },
+    NotListed { error: BackupError },
+    NotDrained,
+    NotRecorded { error: BackupError },
+    LaterBackupKept { name: &'a str },
+    BackupNotUsed { name: &'a str, revision: Revision },
+}
+
+impl fmt::Display for Notice<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ArchiveBegins { folder } => write!(f, "{folder}: the archive begins"),
+            Self::ArchiveContinues { folder, revision } => {
+                write!(f, "{folder}: the archive continues after revision {revision}")
+            }
+            Self::NewBase { folder, revision, bytes } => {
+                write!(f, "{folder}: new base at revision {revision}, {bytes} bytes")
+            }
+            Self::TaskFails { name, error } => write!(f, "warning: {name} fails, and is tried again: {error}"),
+            Self::TaskWorksAgain { name } => write!(f, "{name} works again"),
+            Self::Follower { error } => write!(f, "warning: {error}"),
+            Self::NotListed { error } => write!(f, "warning: {error}. Files of failed uploads may outlive --keep-for"),
+            Self::NotDrained => {
+                write!(f, "warning: the archive may lack the last changes; start this command again to add them")
+            }
+            Self::NotRecorded { error } => {
+                write!(f, "warning: the backup is complete, but the cluster has not recorded it: {error}")
+            }
+            Self::LaterBackupKept { name } => {
+                write!(f, "warning: {name} has a later date than the new backup, so it is kept. Check the clock")
+            }
+            Self::BackupNotUsed { name, revision } => {
+                write!(f, "{name} is not used: the archive goes beyond this backup's revision {revision}")
+            }
+        }
+    }
+}
