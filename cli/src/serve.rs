@@ -65,7 +65,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
-    file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
+    file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
     exit_on_panic();
     // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
     // container would ignore signals until its startup is complete.

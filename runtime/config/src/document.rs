@@ -7,14 +7,14 @@ use super::{
     settings::{Draft, SETTINGS, Setting, in_section, sections},
 };
 use iosdb_core::closest_name;
-use std::fmt;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
 /// An error in a configuration file or in an environment variable.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{file}{}: {message}", line.map_or(String::new(), |line| format!(":{line}")))]
 pub struct ConfigError {
     /// The name of the file, or of the environment variable.
     pub file: String,
@@ -23,18 +23,6 @@ pub struct ConfigError {
     /// The problem, and if possible a valid alternative.
     pub message: String,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.file)?;
-        if let Some(line) = self.line {
-            write!(f, ":{line}")?;
-        }
-        write!(f, ": {}", self.message)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// A setting with its final value and the origin of that value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,7 +88,7 @@ impl<'t> Document<'t> {
         {
             self.read_table("member", Some(table), draft)?;
             let (member, line) = (std::mem::take(&mut draft.member), self.line_of(table.span().start));
-            check_member(&member, &draft.file.members).map_err(|message| self.error_at(Some(line), message))?;
+            check_member(&member, &draft.file.members).map_err(|error| self.error_at(Some(line), error.to_string()))?;
             draft.file.members.push(member);
         }
         Ok(())

@@ -21,8 +21,8 @@ mod warnings;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
-pub use members::{Listen, MemberConfig};
-pub use settings::{changeable_keys, cluster_values, parse_change};
+pub use members::{InvalidMember, Listen, MemberConfig};
+pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use tls::TlsTable;
 pub use values::to_json;
 
@@ -191,7 +191,7 @@ impl ClusterFile {
 
     /// Replaces the listen addresses of a member by those given in `listen`. If the member has no advertised `http` or
     /// `etcd` address, the address in `listen` is advertised as well. Fails if an address is invalid or used twice.
-    pub fn override_listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
+    pub fn override_listen(&mut self, id: NodeId, listen: Listen) -> Result<(), InvalidMember> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == id) else { return Ok(()) };
         let Listen { peer, client, http, etcd, metrics } = listen;
         member.http = member.http.take().or(http.clone());

@@ -79,36 +79,52 @@ impl MemberConfig {
     }
 }
 
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InvalidMember {
+    #[error("{0}")]
+    NotAnAddress(String),
+    #[error("members {first} and {second} both have address {address}")]
+    SharedAddress { first: NodeId, second: NodeId, address: String },
+    #[error("member {0} is listed twice; every member needs its own id")]
+    ListedTwice(NodeId),
+    #[error("member {id} uses {address} for peers and for clients; give them different addresses")]
+    PeerIsClient { id: NodeId, address: String },
+    #[error("member {id} uses {address} twice; give `{key}` its own address, or remove it")]
+    AdvertisedTwice { id: NodeId, key: &'static str, address: String },
+    #[error("member {id} would listen on {address} twice; use different addresses")]
+    ListensTwice { id: NodeId, address: String },
+}
+
 /// Checks that a member's addresses are valid, and that it shares neither its id nor an address with any of `others`.
-pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<(), String> {
+pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<(), InvalidMember> {
     let MemberConfig { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
-        check_address(address)?;
+        check_address(address).map_err(InvalidMember::NotAnAddress)?;
         if let Some(other) = others.iter().find(|other| other.addresses().any(|taken| taken == address)) {
-            return Err(format!("members {} and {id} both have address {address}", other.id));
+            return Err(InvalidMember::SharedAddress { first: other.id, second: *id, address: address.clone() });
         }
     }
     if others.iter().any(|other| other.id == *id) {
-        return Err(format!("member {id} is listed twice; every member needs its own id"));
+        return Err(InvalidMember::ListedTwice(*id));
     }
     if peer == client {
-        return Err(format!("member {id} uses {peer} for peers and for clients; give them different addresses"));
+        return Err(InvalidMember::PeerIsClient { id: *id, address: peer.clone() });
     }
     for (key, address) in [("http", http), ("etcd", etcd), ("metrics", metrics)] {
         if let Some(address) = address.as_ref().filter(|address| [peer, client].contains(address)) {
-            return Err(format!("member {id} uses {address} twice; give `{key}` its own address, or remove it"));
+            return Err(InvalidMember::AdvertisedTwice { id: *id, key, address: address.clone() });
         }
     }
     check_listen(member)
 }
 
 /// Checks the listen addresses of one member. Members on different machines may use the same listen address.
-pub fn check_listen(member: &MemberConfig) -> Result<(), String> {
+pub fn check_listen(member: &MemberConfig) -> Result<(), InvalidMember> {
     let all: Vec<&String> = member.listen_addresses().collect();
     for (index, address) in all.iter().enumerate() {
-        check_address(address)?;
+        check_address(address).map_err(InvalidMember::NotAnAddress)?;
         if all[..index].contains(address) {
-            return Err(format!("member {} would listen on {address} twice; use different addresses", member.id));
+            return Err(InvalidMember::ListensTwice { id: member.id, address: address.to_string() });
         }
     }
     Ok(())

@@ -311,18 +311,26 @@ pub fn changeable_keys() -> String {
     SETTINGS.iter().filter(|setting| setting.change.is_some()).map(|it| it.key).collect::<Vec<_>>().join(", ")
 }
 
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InvalidChange {
+    #[error("expected SETTING=VALUE, such as window=128")]
+    Syntax,
+    #[error("{0} cannot be changed while the cluster runs; only these settings can: {keys}", keys = changeable_keys())]
+    Unchangeable(String),
+    /// The text says which values the setting takes.
+    #[error("{0}")]
+    Value(String),
+}
+
 /// Parses an argument of `ios cluster set`. The argument may have spaces and quotes, as in `ios.toml`.
-pub fn parse_change(text: &str) -> Result<Change, String> {
-    let (key, value) = text.split_once('=').ok_or("expected SETTING=VALUE, such as window=128")?;
+pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
+    let (key, value) = text.split_once('=').ok_or(InvalidChange::Syntax)?;
     let (key, mut draft) = (key.trim(), Draft::default());
     let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
     else {
-        return Err(format!(
-            "{key} cannot be changed while the cluster runs; only these settings can: {}",
-            changeable_keys()
-        ));
+        return Err(InvalidChange::Unchangeable(key.to_owned()));
     };
-    setting.set_text(&mut draft, value.trim()).map(|()| change(&draft))
+    setting.set_text(&mut draft, value.trim()).map(|()| change(&draft)).map_err(InvalidChange::Value)
 }
 
 /// The keys of `[cluster]`, with their values in `cluster` as TOML.

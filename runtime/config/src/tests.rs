@@ -30,7 +30,7 @@ fn listen_addresses_of_the_command_line_override_the_file() {
     assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "[::]:4", "10.0.0.1:3"]);
     let duplicate = Listen { http: Some("0.0.0.0:1".to_owned()), ..Listen::default() };
     assert_eq!(
-        file.override_listen(NodeId(0), duplicate).unwrap_err(),
+        file.override_listen(NodeId(0), duplicate).unwrap_err().to_string(),
         "member n0 would listen on 0.0.0.0:1 twice; use different addresses"
     );
     check(
@@ -443,8 +443,8 @@ fn cluster_set_accepts_the_same_values_as_the_file() {
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
     assert_eq!(cluster_values(&draft), cluster_values(file.configuration.draft()));
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
-    assert!(parse_change("heartbeat=1s").unwrap_err().contains("only these settings can: quorum, window"));
-    assert!(parse_change("session_ttl=60").unwrap_err().contains("must be a duration"));
+    assert!(parse_change("heartbeat=1s").unwrap_err().to_string().contains("only these settings can: quorum, window"));
+    assert!(parse_change("session_ttl=60").unwrap_err().to_string().contains("must be a duration"));
 }
 
 #[test]
