@@ -1,8 +1,5 @@
 //! `ios doctor --security`: checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
-//!
-//! Ports are probed as an unauthenticated client, because a running member's settings may differ from the
-//! configuration file. Data directories and key files are checked only for members on this machine. Authentication is
-//! checked too, although the benchmark does not require it.
+//! Authentication is checked too, although the benchmark does not require it.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -10,47 +7,14 @@ use crate::{
     output::{columns, data, line},
     users,
 };
-use iosdb_client::{
-    MemberError, Tls, TlsError,
-    driver::{Target, ask},
+use iosdb_client::Tls;
+use iosdb_config::ClusterFile;
+use iosdb_core::NodeId;
+use iosdb_operator::{
+    members::ask_all,
+    security::{Check, Verdict, check_members},
 };
-use iosdb_config::{ClusterFile, MemberConfig};
-use iosdb_core::{
-    NodeId, Span,
-    message::{Body, ClientRequest},
-};
-use iosdb_net::tls::{Certificates, share_authority};
-use iosdb_operator::members::{PolledMember, ask_all};
 use serde_json::{Value, json};
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
-
-const PROBE_TIMEOUT: Span = Span::secs(2);
-
-enum Verdict {
-    Pass,
-    /// The problem and its remedy.
-    Fail(String),
-    /// Why the check could not be run. This does not count as a pass.
-    Unknown(String),
-}
-
-impl Verdict {
-    fn fail_if(has_failed: bool, why: String) -> Self {
-        if has_failed { Self::Fail(why) } else { Self::Pass }
-    }
-
-    /// The result in a word, and its explanation.
-    fn words(&self) -> (&'static str, &str) {
-        match self {
-            Self::Pass => ("ok", ""),
-            Self::Fail(why) => ("wrong", why),
-            Self::Unknown(why) => ("unknown", why),
-        }
-    }
-}
-
-/// The id of a CIS control (a numbered rule of the benchmark), its requirement, and the result.
-type Check = (&'static str, &'static str, Verdict);
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let no_file =
@@ -60,16 +24,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];
-    for member in &file.members {
-        let polled = polled.iter().find(|polled| polled.node == Some(member.id));
-        let files = match (polled.and_then(local_data), polled.and_then(PolledMember::access_error)) {
-            (Some(data), _) => file_checks(&file, member.id, data),
-            (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
-            (None, None) => Vec::new(),
-        };
-        let checks = port_checks(member, anonymous_tls.as_ref()).into_iter().chain(files);
-        all.extend(checks.map(|check| (Some(member.id), check)));
-    }
+    all.extend(check_members(&file, &polled, anonymous_tls.as_ref()).into_iter().map(|(id, check)| (Some(id), check)));
     if global.output == Some(Format::Json) {
         line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
             let (result, why) = verdict.words();
@@ -93,82 +48,4 @@ fn authentication_check(global: &Global) -> Check {
     let why = "every client may do everything; run `ios user add root`, and `ios auth enable`";
     let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
-}
-
-/// The data directory of a member, if it runs on this machine.
-fn local_data(member: &PolledMember) -> Option<&Path> {
-    member.start.as_ref().filter(|start| start.is_local).map(|start| Path::new(&start.launch.data))
-}
-
-fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3] {
-    let at_client_ports = |tls: Option<&Tls>, problem_and_remedy: &str| {
-        let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
-        let mut verdicts = addresses.map(|address| probe(address, tls, problem_and_remedy));
-        verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
-    };
-    let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
-    let without_certificate = match (&without_tls, anonymous_tls) {
-        (Verdict::Fail(_), _) => Verdict::Fail("a client without TLS needs no certificate".to_owned()),
-        (_, None) => Verdict::Unknown("add --cacert FILE".to_owned()),
-        (_, tls) => at_client_ports(tls, "without a certificate; set client_ca in [tls]"),
-    };
-    let peer = probe(&member.peer, None, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
-    [
-        ("2.1", "clients need TLS", without_tls),
-        ("2.2", "clients need a certificate", without_certificate),
-        ("2.4, 2.5", "members need TLS and a certificate", peer),
-    ]
-}
-
-/// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
-/// On failure, `problem_and_remedy` completes the message "ADDRESS answers ...".
-fn probe(address: &str, tls: Option<&Tls>, problem_and_remedy: &str) -> Verdict {
-    let target = Target { address: address.into(), tls: tls.cloned() };
-    let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
-    match error.map(MemberError::from) {
-        Some(MemberError::TlsRequired | MemberError::Tls(TlsError::CertificateRequired)) => Verdict::Pass,
-        // A wrong-port error shows that a peer port has read the request, so it counts as an answer.
-        None | Some(MemberError::WrongPort(_)) => Verdict::Fail(format!("{address} answers {problem_and_remedy}")),
-        Some(error) => Verdict::Unknown(format!("{address}: {error}")),
-    }
-}
-
-fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
-    let with_metadata = |path: &Path, check: &dyn Fn(fs::Metadata) -> Verdict| {
-        fs::metadata(path).map_or_else(|error| Verdict::Unknown(format!("{}: {error}", path.display())), check)
-    };
-    let check_private = |path: &Path| {
-        with_metadata(path, &|it| Verdict::fail_if(it.mode() & 0o077 != 0, format!("chmod go-rwx {}", path.display())))
-    };
-    let owned_by_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
-    let mut checks = vec![
-        ("1.1.11", "the data directory is private", check_private(data)),
-        (
-            "1.1.12",
-            "the member does not run as root",
-            with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, owned_by_root())),
-        ),
-    ];
-    let (clients, peers) = (file.tls.for_clients(id), file.tls.for_peers(id));
-    let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
-    checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
-    let Some(peers) = peers else { return checks };
-    if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
-        let why = "client_ca and peer_ca share an authority; only peer_names stops a client from acting as a member";
-        let verdict = share_authority(client_ca, peer_ca).map(|is_shared| Verdict::fail_if(is_shared, why.to_owned()));
-        checks.push((
-            "2.7",
-            "members have their own CA",
-            verdict.unwrap_or_else(|it| Verdict::Unknown(it.to_string())),
-        ));
-    }
-    let admitted = Certificates::watch(peers, None).map(|certificates| certificates.admitted()).map(|lines| {
-        let hosts: Vec<_> = lines.into_iter().map(|(_, host)| host).collect();
-        Verdict::fail_if(
-            !hosts.is_empty(),
-            format!("remove these hosts from the `admitted` file once they are members: {}", hosts.join(", ")),
-        )
-    });
-    checks.push(("-", "no other host may join", admitted.unwrap_or_else(|error| Verdict::Unknown(error.to_string()))));
-    checks
 }

@@ -15,6 +15,7 @@ pub mod new_disk;
 // Public for the tests of `ios status`.
 #[doc(hidden)]
 pub mod sample;
+pub mod security;
 pub mod serve_command;
 
 pub use cluster::{Cluster, ClusterError};
