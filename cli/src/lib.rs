@@ -5,55 +5,38 @@
 //! This crate has a library target for one reason: `ios-chaos` uses its public modules. Applications use
 //! `iosdb-client`.
 
-mod address_checks;
-mod allocator;
 mod arguments;
-pub mod options;
 mod backup;
-mod nonblocking_output;
-mod serve;
-mod systemd;
-mod manual;
-mod children;
-pub mod signals;
-pub mod temp_dir;
-mod dev;
-mod repl;
-mod kv_commands;
-mod claims;
-mod status;
-mod usage;
-mod health;
-mod doctor;
-mod security_checks;
 pub mod bench;
-mod quorum;
-mod inspect;
-pub mod connection;
-mod client_tls;
-mod certificates;
-mod config;
-pub mod exit;
-pub mod output;
-pub mod logging;
-mod transfer;
-mod leader;
+mod children;
+mod claims;
 mod cluster;
-mod member;
-mod recover;
-mod login;
-mod moment;
-mod users;
+pub mod connection;
+pub mod exit;
+mod kv_commands;
+mod monitoring;
+pub mod options;
+mod process;
+mod repl;
+mod security;
+mod server;
 
 pub use children::program::own_path;
-pub use inspect::problems;
 pub use kv_commands::EtcdClient;
+pub use process::{logging, output, signals, temp_dir};
+pub use server::inspect::problems;
 
-use arguments::{Arguments, Command};
+use arguments::{Arguments, Command, manual};
+use backup::recover;
 use bench::arguments::Bench;
 use clap::CommandFactory;
+use cluster::{member, quorum, transfer};
 use exit::{CommandError, Exit};
-use options::{Format, Global};
+use monitoring::{doctor, health, security_checks, status, usage};
+use options::{Format, Global, client_tls};
+use process::{allocator, nonblocking_output};
+use security::{certificates, users};
+use server::{config, dev, inspect, serve};
 use std::process::ExitCode;
 
 /// What a debug build says where speed matters.

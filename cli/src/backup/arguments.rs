@@ -1,10 +1,10 @@
 //! The options of `ios backup` and `ios restore`.
 
 use crate::{
+    connection::moment::Moment,
     exit::CommandError,
-    moment::Moment,
     options::{MemberArguments, span, span_or_zero},
-    output::notice,
+    process::output::notice,
 };
 use clap::{Args, Subcommand, value_parser};
 use iosdb_backup::{Archive, BackupError, Identities, Recipient};

@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{data, line},
+    process::output::{data, line},
 };
 use iosdb_backup::{Archive, Inspection, PlainBackup, file};
 use iosdb_store::{

@@ -1,5 +1,6 @@
 //! `ios backup` copies the state of a running cluster to a target; `ios restore` bootstraps a new cluster from it.
 
+pub mod recover;
 pub mod arguments;
 mod inspect;
 mod restore;
@@ -10,8 +11,10 @@ use crate::{
     connection::client_options,
     exit::{Cause, CommandError, Exit},
     options::{Format, Global},
-    output::{data, notice},
-    signals,
+    process::{
+        output::{data, notice},
+        signals,
+    },
 };
 use arguments::{Backup, BackupCommand};
 use iosdb_backup::{BackupError, Job, Location, RequestError, SERIES_RETRY_DELAY, Schedule, Taken, Target, follow};

@@ -2,12 +2,11 @@
 
 use super::arguments::Restore;
 use crate::{
-    connection,
+    connection::{self, moment::Moment},
     exit::{CommandError, Exit},
-    moment::Moment,
     options::Global,
-    output::notice,
-    serve::{data, member_id, write_for_owner},
+    process::output::notice,
+    server::serve::{data, member_id, write_for_owner},
 };
 use iosdb_backup::file::{Backup, Contents};
 use iosdb_config::Listen;

@@ -2,8 +2,8 @@
 
 use super::report::histogram;
 use crate::{
-    client_tls::tls,
     exit::{CommandError, Exit},
+    options::client_tls::tls,
 };
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};

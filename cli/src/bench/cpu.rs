@@ -4,7 +4,7 @@
 //! `/proc/PID/fd` lists the sockets of a process. Without `/proc`, or without permission to read it, the servers' CPU
 //! time is reported as unknown.
 
-use crate::client_tls::{at, tls};
+use crate::options::client_tls::{at, tls};
 use iosdb_client::driver::{ask, find_cluster};
 use iosdb_core::{
     ClusterId, Span,

@@ -21,9 +21,9 @@ use super::{
     workload::{Length, RequestGenerator, Workload},
 };
 use crate::{
-    client_tls::tls,
     connection::with_connection_errors,
     exit::{CommandError, Exit},
+    options::client_tls::tls,
 };
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};

@@ -1,6 +1,11 @@
 //! A temporary local cluster for `ios bench`, used if the command line specifies no cluster.
 
-use crate::{children::program::own_path, exit::CommandError, options::Global, signals, temp_dir};
+use crate::{
+    children::program::own_path,
+    exit::CommandError,
+    options::Global,
+    process::{signals, temp_dir},
+};
 use iosdb_backup::temporary::TemporaryPath;
 use iosdb_core::Span;
 use iosdb_harness::{Addresses, LocalCluster};

@@ -7,10 +7,9 @@ use super::{
     report::{histogram, print_latencies},
 };
 use crate::{
-    client_tls::tls,
     connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints, with_connection_errors},
     exit::{CommandError, Exit},
-    options::Global,
+    options::{Global, client_tls::tls},
 };
 use bytes::Bytes;
 use hdrhistogram::Histogram;

@@ -4,7 +4,7 @@ use super::{background::BackgroundResult, cpu::Servers, load::Plan, measurement:
 use crate::{
     exit::CommandError,
     options::{Format, Global},
-    output::{columns, data, line},
+    process::output::{columns, data, line},
 };
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};

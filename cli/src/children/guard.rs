@@ -7,8 +7,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, Exit},
-    output::notice,
-    signals,
+    process::{output::notice, signals},
 };
 use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};

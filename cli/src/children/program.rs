@@ -49,7 +49,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     }
     // The parent may have ended before the signal was requested.
     if std::os::unix::process::parent_id() != parent {
-        crate::signals::exit_with_signal(signal);
+        crate::process::signals::exit_with_signal(signal);
     }
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }

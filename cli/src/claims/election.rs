@@ -3,10 +3,9 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{cell, columns, data, field, line, notice},
+    process::output::{cell, columns, data, field, line, notice},
 };
-use iosdb_store::files::export::insert_bytes;
-use iosdb_store::recipes::Leader;
+use iosdb_store::{files::export::insert_bytes, recipes::Leader};
 use serde_json::{Map, Value};
 
 /// Prints who leads the election `name`, and returns the exit code.

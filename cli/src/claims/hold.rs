@@ -7,8 +7,7 @@ use crate::{
     connection::check_cluster,
     exit::{CommandError, Exit},
     options::Global,
-    output::notice,
-    signals,
+    process::{output::notice, signals},
 };
 use iosdb_client::Store;
 use iosdb_core::{Span, Time};

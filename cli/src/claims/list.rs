@@ -5,7 +5,7 @@ use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{columns, data, line},
+    process::output::{columns, data, line},
 };
 use iosdb_core::{Span, UnixTime};
 use iosdb_net::clock::unix_ns;

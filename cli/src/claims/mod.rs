@@ -10,11 +10,10 @@ mod register;
 
 use crate::{
     children::CommandEvent,
-    client_tls::tls,
     connection::{CLOSE_TIMEOUT, check_cluster, check_ports, client_name, client_options, endpoints},
     exit::{CommandError, Exit},
-    options::Global,
-    signals,
+    options::{Global, client_tls::tls},
+    process::signals,
 };
 use arguments::{ClaimCommand, RunOptions};
 use iosdb_client::Store;

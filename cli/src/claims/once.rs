@@ -6,7 +6,7 @@
 use crate::{
     connection::grant,
     exit::{CommandError, Exit},
-    output::notice,
+    process::output::notice,
 };
 use iosdb_client::{LeaseId, Store};
 use iosdb_config::shell_commands::quoted;

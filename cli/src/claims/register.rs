@@ -10,8 +10,7 @@ use crate::{
     connection::{check_cluster, grant},
     exit::{CommandError, Exit},
     options::Global,
-    output::notice,
-    signals,
+    process::{output::notice, signals},
 };
 use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, Transaction};
 use iosdb_core::Span;

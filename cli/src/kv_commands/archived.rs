@@ -7,10 +7,10 @@ use super::{
     history::Printer,
 };
 use crate::{
+    connection::moment::Moment,
     exit::{CommandError, Exit},
-    moment::Moment,
     options::Global,
-    output::notice,
+    process::output::notice,
 };
 use iosdb_backup::{Archive, file::Backup};
 use iosdb_client::{PastChange, Store};

@@ -2,8 +2,8 @@
 
 use crate::{
     backup::arguments::Identity,
+    connection::moment::Moment,
     exit::{CommandError, Exit},
-    moment::Moment,
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};

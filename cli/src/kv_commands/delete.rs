@@ -8,7 +8,7 @@ use crate::{
     connection::explain_timeout,
     exit::{CommandError, Exit},
     options::Global,
-    output::{is_unprintable, notice},
+    process::output::{is_unprintable, notice},
 };
 use iosdb_client::{Store, StoreError};
 use iosdb_config::shell_commands::quoted;

@@ -6,10 +6,10 @@ use super::{
     history::{time_text, to_json},
 };
 use crate::{
+    connection::moment,
     exit::{CommandError, Exit},
-    moment,
     options::{Format, Global},
-    output::{cell, data, line, notice},
+    process::output::{cell, data, line, notice},
 };
 use iosdb_client::{PastChange, Store};
 use iosdb_core::Revision;

@@ -4,11 +4,10 @@
 
 use super::lists::DELETE_BATCH_KEYS;
 use crate::{
-    client_tls::tls,
     connection::endpoints,
     exit::{CommandError, Exit},
-    options::{Format, Global},
-    output::{columns, data, line, notice},
+    options::{Format, Global, client_tls::tls},
+    process::output::{columns, data, line, notice},
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Revision, Span};

@@ -22,8 +22,10 @@ use super::arguments::Etcd;
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{columns, data, line, notice},
-    signals,
+    process::{
+        output::{columns, data, line, notice},
+        signals,
+    },
 };
 use bytes::Bytes;
 use client::FIRST_KEY;

@@ -4,8 +4,7 @@ use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
     exit::{CommandError, Exit},
     options::Global,
-    output::notice,
-    signals,
+    process::{output::notice, signals},
 };
 use iosdb_core::{Revision, Span, Time};
 use iosdb_net::clock::Clock;

@@ -2,10 +2,10 @@
 
 use super::{arguments::History, watch};
 use crate::{
+    connection::moment,
     exit::{CommandError, Exit},
-    moment,
     options::{Format, Global},
-    output::{aligned, cell, data, notice},
+    process::output::{aligned, cell, data, notice},
 };
 use iosdb_client::{Author, Change, PastChange, Store};
 use iosdb_core::Revision;

@@ -5,8 +5,10 @@ use crate::{
     connection::explain_timeout,
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{cell, columns, data, line, notice},
-    signals,
+    process::{
+        output::{cell, columns, data, line, notice},
+        signals,
+    },
 };
 use iosdb_client::{Executed, LeaseInfo, OperationResult, Store, StoreError};
 use iosdb_core::{LeaseId, Span, Time};

@@ -2,10 +2,10 @@
 
 use super::{PAIR_HEADING, arguments::Selection, insert_bytes, insert_metadata, pair_row};
 use crate::{
+    connection::moment::{self, Moment},
     exit::{CommandError, Exit},
-    moment::{self, Moment},
     options::{Format, Global},
-    output::{aligned, cell, data, field, line, notice},
+    process::output::{aligned, cell, data, field, line, notice},
 };
 use iosdb_client::{Entry, Range, Store, StoreError};
 use iosdb_core::Revision;

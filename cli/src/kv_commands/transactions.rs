@@ -4,7 +4,7 @@ use super::{insert_bytes, insert_metadata, outcome_error, show_final_revision, s
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{columns, data, line},
+    process::output::{columns, data, line},
 };
 use iosdb_client::Store;
 use iosdb_core::service::Access;

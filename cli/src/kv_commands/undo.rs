@@ -8,10 +8,10 @@ mod spool;
 
 use super::arguments::{Revert, Undo, UndoOptions};
 use crate::{
+    connection::moment::Moment,
     exit::{CommandError, Exit},
-    moment::Moment,
     options::Global,
-    output::notice,
+    process::output::notice,
 };
 use bytes::Bytes;
 use iosdb_client::{Answer, Store, StoreError};

@@ -5,8 +5,10 @@ use crate::{
     connection::{check_cluster, check_ports, endpoints},
     exit::{CommandError, Exit},
     options::{Format, Global},
-    output::{aligned, cell, data, field, notice},
-    signals,
+    process::{
+        output::{aligned, cell, data, field, notice},
+        signals,
+    },
 };
 use iosdb_client::{Change, Operation, Range, Store, StoreError, Watch, WhyNotDone};
 use iosdb_core::{Revision, Span, message::Refusal};

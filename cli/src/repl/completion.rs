@@ -1,6 +1,6 @@
 //! Tab completion in the interactive client: commands, their options, and the keys of the cluster.
 
-use crate::{arguments::Arguments, output::is_unprintable};
+use crate::{arguments::Arguments, process::output::is_unprintable};
 use clap::{Command, CommandFactory};
 use iosdb_client::Store;
 use iosdb_store::{Keys, Part, text::VERBS};

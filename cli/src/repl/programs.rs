@@ -9,7 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::arguments::{KvCommand, LeaseCommand},
     options::Global,
-    signals,
+    process::signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_core::closest_name;

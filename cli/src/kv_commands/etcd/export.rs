@@ -12,7 +12,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::Etcd, dump::ttl_of},
     options::{Format, Global},
-    output::line,
+    process::output::line,
 };
 use bytes::Bytes;
 use iosdb_client::Store;

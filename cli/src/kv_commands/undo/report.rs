@@ -5,7 +5,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::UndoOptions, insert_bytes},
     options::{Format, Global},
-    output::{cell, data, line, notice},
+    process::output::{cell, data, line, notice},
 };
 use indicatif::ProgressBar;
 use iosdb_core::Revision;

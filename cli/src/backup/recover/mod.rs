@@ -1,0 +1,297 @@
+//! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
+//!
+//! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
+//! for every member of the new cluster. Each command prints the next one. To *seal* a disk is to mark it so that its
+//! member never votes again.
+//!
+//! `build` writes a backup instead of a data directory. So `ios restore` remains the only way to create a cluster from
+//! existing data, and the new cluster can have any size. [`iosdb_core::recover`] determines whether any acknowledged
+//! write is lost, and up to which index the log is known for certain.
+
+pub mod arguments;
+
+use crate::{
+    backup::print_beside,
+    connection,
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::{
+        output::{columns, line, notice},
+        signals,
+    },
+    server::serve::{empty_store, write_for_owner},
+};
+use arguments::{Build, Recover};
+use iosdb_backup::{Target, file};
+use iosdb_config::shell_commands::{absolute_text, program, quoted};
+use iosdb_core::{
+    ClusterId, NodeId, NodeSet,
+    journal::{Identity, JournalError},
+    recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
+};
+use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
+use iosdb_server::{Directory, ServerError};
+use iosdb_store::{
+    Store,
+    files::backup::{Head, utc},
+};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
+    match command {
+        Recover::Seal { data } => seal(global, data),
+        Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
+        Recover::Show { data } => line(Disks::read(global, data)?.text()).map(|()| Exit::Ok),
+        Recover::Build(build) => self::build(global, build),
+    }
+}
+
+fn is_json(global: &Global) -> bool {
+    global.output == Some(Format::Json)
+}
+
+// ---- Sealing.
+
+fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
+    let identity = identity_in(&mut open(path)?).map_err(|error| unreadable(path, error))?;
+    let node = identity.node;
+    let Some((cluster, _)) = identity.bootstrapped else {
+        let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
+        return Err(CommandError::new(Exit::Usage, message));
+    };
+    ensure_members_listed(global, &identity)?;
+    let members = members::ask_all(&global.cluster())?;
+    if let Some(why) = members.iter().find_map(PolledMember::access_error) {
+        return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
+    }
+    if let Some(leader) = leader_of(&members, cluster) {
+        let message = format!(
+            "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
+            leader.name()
+        );
+        return Err(CommandError::new(Exit::NotDone, message));
+    }
+    write_for_owner(path, || iosdb_server::seal(path)).map_err(CommandError::server)?;
+    match is_json(global) {
+        true => line(json!({ "id": node.0, "sealed": true }))?,
+        false => line(format_args!("{node} is sealed: it never votes again"))?,
+    }
+    notice("once all surviving disks are sealed, pass them all to one command:");
+    notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
+    Ok(Exit::Ok)
+}
+
+/// Checks that the configuration file lists every member recorded on the disk. An unlisted member could still be
+/// running without being noticed.
+fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
+    let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
+    let file = connection::file(global)?;
+    let unlisted: NodeSet = entered.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
+    if unlisted.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was done: the cluster of {} has the members {}, which may still run but are not in the \
+         configuration file. With --config, give a file that has a [[member]] for each of them",
+        identity.node,
+        member_names(unlisted)
+    );
+    Err(CommandError::new(Exit::Usage, message))
+}
+
+fn open(path: &Path) -> Result<Directory, CommandError> {
+    Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))
+}
+
+fn unreadable(path: &Path, error: JournalError) -> CommandError {
+    CommandError::new(Exit::Disk, format!("{}: {error}", path.display()))
+}
+
+/// The `ios recover build` command line, with each path made absolute if possible.
+fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
+    let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
+    let disks: Vec<String> = disks.iter().map(|disk| text(disk)).collect();
+    let config = global.config.as_deref().map_or("FILE".to_owned(), text);
+    let to = if to.as_os_str() == "-" { "-".to_owned() } else { text(to) };
+    format!("{} recover build {} --to {to} --config {config}", quoted(&program()), disks.join(" "))
+}
+
+// ---- Reading.
+
+/// The surviving disks, and the state recovered from them.
+struct Disks {
+    /// One table row for each disk.
+    rows: Vec<Vec<String>>,
+    /// One JSON object for each disk.
+    objects: Vec<Value>,
+    recovery: Recovery<Store>,
+    cluster: ClusterId,
+    /// The member whose disk is given first on the command line.
+    first_member: NodeId,
+    /// Members whose disks are missing.
+    missing: NodeSet,
+    /// Whether the disks are certain to hold every acknowledged write.
+    is_complete: bool,
+    /// The time of the most recent write to any of the disks, in Unix nanoseconds.
+    last_written: Option<u64>,
+}
+
+impl Disks {
+    fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, CommandError> {
+        let config = connection::file(global)?;
+        let mut recovery = Recovery::default();
+        let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
+        for path in paths {
+            let mut directory = open(path)?;
+            let genesis = directory.genesis(&config.configuration);
+            let disk = SurvivingDisk::read(&genesis, &config.options, empty_store(&config), &mut directory);
+            let disk = disk.map_err(|error| {
+                let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
+                if global.config.is_none() {
+                    error.message += ". Give the configuration file of the cluster with --config";
+                }
+                error
+            })?;
+            ensure_members_listed(global, &disk.identity)?;
+            let written_at = disk.written.or_else(|| directory.last_written().filter(|_| !disk.is_sealed));
+            rows.push(row(path, &disk, written_at));
+            objects.push(json!({
+                "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
+                "last": disk.last().0, "written": written_at.map(utc), "directory": path.display().to_string(),
+            }));
+            nodes.push(disk.identity.node);
+            last_written = last_written.max(written_at);
+            recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+        }
+        while recovery.execute_next().is_some() {}
+        let (missing, is_complete) = (recovery.missing(), recovery.is_complete());
+        let cluster = recovery.cluster().expect("at least one disk was added");
+        Ok(Self { rows, objects, recovery, cluster, first_member: nodes[0], missing, is_complete, last_written })
+    }
+
+    fn text(&self) -> String {
+        let table = columns(&["MEMBER", "SEALED", "COMMITTED", "LAST", "WRITTEN", "DIRECTORY"], &self.rows);
+        format!("{table}{}", self.verdict())
+    }
+
+    fn json(&self) -> Value {
+        let missing: Vec<u8> = self.missing.iter().map(|node| node.0).collect();
+        json!({ "disks": self.objects, "complete": self.is_complete, "missing": missing, "verdict": self.verdict() })
+    }
+
+    fn verdict(&self) -> String {
+        if self.is_complete {
+            return "nothing acknowledged is missing: each quorum that may have stored a write includes one of these \
+                    disks"
+                .to_owned();
+        }
+        let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
+        let why = match member_names(self.missing).as_str() {
+            "" => "these disks are damaged".to_owned(),
+            missing => format!("the original disks of {missing} were not given"),
+        };
+        let lost_writes = self
+            .last_written
+            .map(|at| format!(". Later writes may be lost, and those after {} certainly are", utc(at)))
+            .unwrap_or_default();
+        format!(
+            "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
+             index {certain_index} is certain{lost_writes}"
+        )
+    }
+}
+
+fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<u64>) -> Vec<String> {
+    vec![
+        disk.identity.node.to_string(),
+        if disk.is_sealed { "yes" } else { "no" }.to_owned(),
+        disk.commit_index().to_string(),
+        disk.last().to_string(),
+        written_at.map_or("-".to_owned(), utc),
+        path.display().to_string(),
+    ]
+}
+
+// ---- Building.
+
+fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
+    let Build { data: paths, to, accept_loss, dead } = arguments;
+    let target = Target::of(to)?;
+    signals::clean_up_on_stop()?;
+    let mut disks = Disks::read(global, paths)?;
+    let mut report = disks.json();
+    if !is_json(global) {
+        print_beside(&target, &disks.text())?;
+    }
+    // Neither a seal nor `--accept-loss` helps then, so neither is advised.
+    if disks.recovery.state().is_none() {
+        return Err(CommandError::new(Exit::NotDone, format!("nothing was written: {}", RecoveryError::NoState)));
+    }
+    if !disks.is_complete {
+        let dead: NodeSet = dead.iter().copied().collect();
+        if !accept_loss || !disks.missing.difference(dead).is_empty() {
+            return Err(data_loss_error(global, arguments, disks.missing));
+        }
+        ensure_cluster_is_down(global, disks.cluster)?;
+        disks.recovery.declare_lost(dead);
+        while disks.recovery.execute_next().is_some() {}
+        // Replaying more of the log can reach a later epoch with other voters. Their disks may be missing too.
+        let also_missing = disks.recovery.missing();
+        if !also_missing.is_empty() {
+            return Err(data_loss_error(global, arguments, disks.missing.union(also_missing)));
+        }
+    }
+    let (mut state, history) = disks.recovery.finish().map_err(|error| {
+        let command = format!("{} recover seal DIRECTORY", program());
+        CommandError::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
+    })?;
+    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first_member), &mut state, &history)?;
+    report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
+    match is_json(global) {
+        true => print_beside(&target, &report.to_string())?,
+        false => print_beside(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
+    }
+    notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
+    let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
+    for member in connection::file(global)?.members {
+        let file = if target.is_stream() { "FILE".to_owned() } else { text(to) };
+        let config = global.config.as_deref().map_or("FILE".to_owned(), text);
+        let program = quoted(&program());
+        notice(format_args!("  {program} restore {file} --id {} --config {config} --data DIRECTORY", member.id.0));
+    }
+    Ok(Exit::Ok)
+}
+
+/// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every
+/// member whose disk is missing.
+fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missing: NodeSet) -> CommandError {
+    // Each epoch may lack other disks, so the command keeps the members that were declared dead already.
+    let missing = missing.union(dead.iter().copied().collect());
+    let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
+    let message = format!(
+        "nothing was written. A backup may have more than these disks. If the missing data is lost for good, go on \
+         without it by running the command below. The members of missing disks must never come back, or there will \
+         be two clusters:\n  {} --accept-loss{dead}",
+        build_command(global, data, to)
+    );
+    CommandError::new(Exit::NotDone, message)
+}
+
+/// Fails if a member of the old cluster might still be running.
+fn ensure_cluster_is_down(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
+    for member in members::ask_all(&global.cluster())? {
+        let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
+        // A hung member accepts connections without answering, so that counts as running too.
+        if is_of_cluster || member.answer.is_err() && member.is_connected {
+            let message = format!(
+                "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \
+                 or avoids the loss",
+                member.node.map_or("a process".to_owned(), |node| node.to_string()),
+                member.endpoint
+            );
+            return Err(CommandError::new(Exit::NotDone, message));
+        }
+    }
+    Ok(())
+}

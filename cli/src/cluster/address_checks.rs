@@ -1,0 +1,155 @@
+//! Validates member addresses before a command accepts them.
+
+use crate::{options::client_tls::at, process::output::notice};
+use iosdb_client::{
+    MemberError, WrongPort,
+    driver::{AskError, ask},
+};
+use iosdb_config::ClusterFile;
+use iosdb_core::{
+    Addresses, Change, NodeId, Roster, Span,
+    message::{Body, ClientRequest, ClientResponse},
+};
+use iosdb_net::names::Address;
+use std::{
+    io,
+    net::{IpAddr, UdpSocket},
+    time::Duration,
+};
+
+/// Timeout for name resolution, and for probing an address.
+const TIMEOUT: Span = Span::secs(2);
+
+fn resolve(address: &str) -> io::Result<IpAddr> {
+    Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
+}
+
+/// The members whose peer address belongs to this machine.
+pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
+    // Only an address of this machine can be bound.
+    let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
+    std::thread::scope(|scope| {
+        let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_local(&it.peer)))).collect();
+        lookups.into_iter().filter_map(|(id, lookup)| lookup.join().ok()?.then_some(id)).collect()
+    })
+}
+
+/// Warns if the data directory of member `id` has been formatted on a machine that has the address of another member.
+/// This is not an error, because the directory may be copied to the right machine later.
+pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
+    if file.members.len() > 1
+        && let [local] = local_members(file)[..]
+        && local != id
+    {
+        notice(format_args!(
+            "warning: this machine has the address of {local}, not that of {id}. To run {local} here, delete the \
+             new directory, and use --id {}",
+            local.0
+        ));
+    }
+}
+
+/// The kinds of ports that the cluster records for a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Peer,
+    Client,
+    Etcd,
+}
+
+impl Port {
+    /// The name of this port's setting in `ios.toml`.
+    fn key(self) -> &'static str {
+        match self {
+            Port::Peer => "peer",
+            Port::Client => "client",
+            Port::Etcd => "etcd",
+        }
+    }
+
+    fn address_in(self, addresses: &Addresses) -> Option<&String> {
+        match self {
+            Port::Peer => addresses.peer.as_ref(),
+            Port::Client => addresses.client.as_ref(),
+            Port::Etcd => addresses.etcd.as_ref(),
+        }
+    }
+}
+
+/// Probes every address that a change introduces. The error explains why an address is unusable.
+pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
+    const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
+    for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
+        let current = roster.voters.get(id);
+        for port in PORTS {
+            let is_new = |address: &&String| current.and_then(|disk| port.address_in(&disk.addresses)) != Some(address);
+            let Some(address) = port.address_in(addresses).filter(is_new) else { continue };
+            let checked = match PORTS
+                .iter()
+                .find(|other| **other != port && other.address_in(addresses) == Some(address))
+            {
+                Some(other) => Err(format!("{id} would use it as its `{}` address too", other.key())),
+                None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
+            };
+            checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+    let ip = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
+    if ip.is_unspecified() {
+        return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
+    }
+    // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. A host name that
+    // resolves to loopback here is allowed too, because other machines may resolve it to a different address.
+    if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
+        return Ok(());
+    }
+    let mut others =
+        roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
+    match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
+        Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
+        None => Ok(()),
+    }
+}
+
+/// Whether `address`, which resolves to loopback here, resolves to loopback on every machine. That is true of a literal
+/// IP address and of `localhost`.
+fn is_loopback_everywhere(address: &str) -> bool {
+    matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
+}
+
+/// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
+/// existing member, which listens at its new address only after a restart.
+fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+    let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
+    match ask(at(address), &ClientRequest::new(0, Body::Members), TIMEOUT) {
+        Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
+            Err("a member of another cluster answers there".to_owned())
+        }
+        Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {
+            Err(format!("{node} serves clients there"))
+        }
+        Ok(_) => Ok(()),
+        Err(AskError::NotDelivered(error)) if !is_closed_port(&error) => {
+            Err(format!("the host cannot be reached from here ({error})"))
+        }
+        Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
+        Err(AskError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
+        Err(AskError::NoAnswer(MemberError::WrongPort(found))) => match (found, port) {
+            (WrongPort::Peer, Port::Peer) | (WrongPort::Http, Port::Etcd) => Ok(()),
+            _ => Err(found.to_string()),
+        },
+        // A TLS failure is expected at a peer port, which accepts no clients.
+        Err(AskError::NoAnswer(error @ (MemberError::Tls(_) | MemberError::TlsRequired))) if port != Port::Peer => {
+            Err(error.to_string())
+        }
+        Err(AskError::NoAnswer(_)) => Ok(()),
+    }
+}
+
+fn is_closed_port(error: &MemberError) -> bool {
+    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,197 @@
+//! `ios member`: lists the members of a running cluster, and adds, replaces, moves and removes them.
+
+use crate::{
+    cluster::{address_checks::check_change, print_epoch},
+    exit::{CommandError, Exit},
+    options::{Format, Global, address, node},
+    process::output::{columns, data, line, notice},
+};
+use clap::{ArgGroup, Args, Subcommand};
+use iosdb_core::{
+    Addresses, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
+};
+use iosdb_operator::{
+    edits::{describe, short_nonce},
+    members::ask_all,
+};
+use std::collections::BTreeMap;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum MemberCommand {
+    /// List the members and their disks, including learners that are waiting to become voters
+    #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
+    Ls,
+    /// Add members to the cluster
+    ///
+    /// Each new member must first have joined as a learner, with `ios serve --id ID --join HOST:PORT`.
+    #[command(before_help = "Example:\n  ios member add 3 4")]
+    Add {
+        #[command(flatten)]
+        members: Members,
+        /// Add the members even if the failure of one of them would stop the cluster, as in a cluster of two, or if
+        /// their addresses do not work from this machine
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove members. A removed member stops automatically. A leader transfers its leadership first
+    #[command(before_help = "Example:\n  ios member remove 0 1", visible_alias = "rm")]
+    Remove(Members),
+    /// Transfer a member's vote from its lost disk to the new disk that has joined in its place
+    ///
+    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. Adding `--replace` to that command makes this
+    /// step unnecessary.
+    #[command(before_help = "Example:\n  ios member replace 2")]
+    Replace {
+        /// Id of the member
+        #[arg(value_name = "ID", value_parser = node)]
+        id: NodeId,
+    },
+    /// Tell members and clients that a member has new addresses
+    ///
+    /// A member listens on the addresses in its own configuration file. Change that file too, and restart the member.
+    #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
+    Move(Move),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Members {
+    /// Ids of the members
+    #[arg(required = true, value_name = "ID", value_parser = node)]
+    ids: Vec<NodeId>,
+    /// The new quorum system. Required if the current one has weights, a grid or explicit sets
+    #[arg(long, value_name = "SYSTEM")]
+    quorum: Option<QuorumSpec>,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("addresses").required(true).multiple(true))]
+pub struct Move {
+    /// Id of the member
+    #[arg(value_name = "ID", value_parser = node)]
+    id: NodeId,
+    /// Its address for other members
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    peer: Option<String>,
+    /// Its address for clients
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    client: Option<String>,
+    /// Its address for clients of etcd
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    etcd: Option<String>,
+    /// Accept addresses that do not work from this machine, such as those of a machine that is not up yet
+    #[arg(long)]
+    force: bool,
+}
+
+pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
+    let (edit, force) = match command.clone() {
+        MemberCommand::Ls => return list(global),
+        MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
+        MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
+        MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
+        MemberCommand::Move(Move { id, peer, client, etcd, .. }) => {
+            (Edit { moves: [(id, Addresses { peer, client, etcd })].into(), ..Edit::default() }, false)
+        }
+    };
+    let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
+    let outcome =
+        global.cluster().operator()?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
+            // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
+            // because the cluster needs the new disk to regain its redundancy.
+            Err(why) if is_forced || !edit.replace.is_empty() => {
+                notice(format_args!("warning: {why}"));
+                Ok(())
+            }
+            checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+        })?;
+    if global.output == Some(Format::Json) {
+        let Roster { in_force, .. } = &outcome.after;
+        let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
+        let members: Vec<_> = members.collect();
+        line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
+        return Ok(Exit::Ok);
+    }
+    describe(&edit, &outcome).into_iter().try_for_each(line)?;
+    print_epoch(&outcome.after.in_force)?;
+    for id in edit.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
+        notice(format_args!("if {id} still listens on its old addresses, edit its configuration and restart it"));
+    }
+    Ok(Exit::Ok)
+}
+
+impl Members {
+    fn ids(&self) -> NodeSet {
+        self.ids.iter().copied().collect()
+    }
+
+    fn edit(&self) -> Edit {
+        Edit { settings: self.quorum.clone().map(Setting::Quorum).into_iter().collect(), ..Edit::default() }
+    }
+}
+
+// ---- The list.
+
+/// One disk in the list.
+struct Row<'a> {
+    id: NodeId,
+    disk: &'a RosterDisk,
+    role: &'static str,
+    /// How many committed entries the disk is missing, if that is known.
+    lag: Option<u64>,
+}
+
+fn list(global: &Global) -> Result<Exit, CommandError> {
+    let roster = global.cluster().operator()?.roster()?;
+    let members = ask_all(&global.cluster())?;
+    let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
+    let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
+    let rows = rows(&roster, &commit_indexes);
+    if global.output == Some(Format::Json) {
+        line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;
+    } else {
+        let rows: Vec<Vec<String>> = rows.map(|row| row.cells()).collect();
+        data(columns(&["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD"], &rows).as_bytes())?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
+/// reported.
+fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+    let row = |id: &NodeId, disk, role, commit_index: Option<Index>| Row {
+        id: *id,
+        disk,
+        role,
+        lag: commit_index.map(|index| roster.commit_index.0.saturating_sub(index.0)),
+    };
+    let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { "voter" };
+    let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
+    let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
+    let mut all: Vec<Row<'a>> = voters.chain(learners).collect();
+    all.sort_by_key(|row| row.id);
+    all.into_iter()
+}
+
+impl Row<'_> {
+    fn cells(&self) -> Vec<String> {
+        let RosterDisk { nonce, addresses, silent, .. } = self.disk;
+        let last_contact = silent.map(|silent| match silent.0 / Span::secs(1).0 {
+            0 => "now".to_owned(),
+            seconds @ ..120 => format!("{seconds} s ago"),
+            seconds @ ..7200 => format!("{} min ago", seconds / 60),
+            seconds => format!("{} h ago", seconds / 3600),
+        });
+        let optional =
+            [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
+        let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
+        [self.id.to_string(), short_nonce(*nonce), self.role.to_owned()].into_iter().chain(optional).collect()
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let RosterDisk { nonce, addresses: Addresses { peer, client, etcd }, silent, .. } = self.disk;
+        serde_json::json!({
+            "id": self.id.0, "disk": nonce.to_string(), "role": self.role, "peer": peer, "client": client, "etcd": etcd,
+            "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
+        })
+    }
+}

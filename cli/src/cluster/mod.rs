@@ -1,0 +1,115 @@
+//! `ios cluster`: shows and changes the configuration of a running cluster.
+
+pub mod address_checks;
+pub mod member;
+pub mod quorum;
+pub mod transfer;
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::output::line,
+};
+use clap::Subcommand;
+use iosdb_client::{ChangeError, EditOutcome};
+use iosdb_core::{Edit, EditError, Setting, message::InForce};
+use iosdb_operator::ClusterError;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum Cluster {
+    /// Show the configuration in force: quorum system, window and the other settings of `[cluster]`
+    #[command(before_help = "Example:\n  ios cluster show")]
+    Show,
+    /// Change settings of the running cluster. The members' configuration files are not changed
+    #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
+                             ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
+    Set {
+        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = iosdb_config::parse_change)]
+        #[arg(help = format!("Values as in ios.toml, for these settings: {}", iosdb_config::changeable_keys()))]
+        settings: Vec<Setting>,
+    },
+    /// Enable this version's new features in the cluster. Older versions can then no longer open its data directories
+    ///
+    /// Upgrade the program of every member first.
+    #[command(before_help = "Example:\n  ios cluster upgrade")]
+    Upgrade,
+}
+
+pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
+    match command {
+        Cluster::Show => print(&global.cluster().in_force()?, global),
+        Cluster::Set { settings } => {
+            let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, false)?;
+            print(&changed.after.in_force, global)
+        }
+        Cluster::Upgrade => upgrade(global),
+    }
+}
+
+/// Changes the configuration, and waits until the new one is in force.
+pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
+    Ok(global.cluster().operator()?.change(edit, force)?)
+}
+
+impl From<ClusterError> for CommandError {
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Config(error) => error.into(),
+            ClusterError::NoAnswer(ref why) => Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors()),
+            ClusterError::Change(error) => error.into(),
+        }
+    }
+}
+
+impl From<ChangeError> for CommandError {
+    fn from(error: ChangeError) -> Self {
+        let exit = match &error {
+            ChangeError::Unreachable(why) => {
+                return Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors());
+            }
+            ChangeError::Edit(EditError::NotAMember(_)) | ChangeError::Invalid(_) => Exit::Usage,
+            ChangeError::Edit(_)
+            | ChangeError::CheckFailed(_)
+            | ChangeError::Refused(_)
+            | ChangeError::NotDelivered { .. }
+            | ChangeError::Superseded(_) => Exit::NotDone,
+            ChangeError::Unknown(_) => Exit::Unknown,
+        };
+        CommandError::new(exit, error.to_string())
+    }
+}
+
+fn upgrade(global: &Global) -> Result<Exit, CommandError> {
+    let upgraded = edit(global, &Edit { level: iosdb_core::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
+    match global.output.unwrap_or(Format::Simple) {
+        Format::Json => line(serde_json::json!({ "level": upgraded.level, "epoch": upgraded.in_force.epoch.0 }))?,
+        Format::Simple | Format::Table | Format::Wide => {
+            line(format_args!("the cluster has level {}", upgraded.level))?
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
+    let values = iosdb_config::cluster_values(&in_force.draft);
+    match global.output.unwrap_or(Format::Simple) {
+        Format::Json => {
+            let epoch_fields = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
+            let values = values.iter().map(|(key, value)| (*key, iosdb_config::to_json(value)));
+            line(serde_json::Value::from_iter(epoch_fields.into_iter().chain(values)))?;
+        }
+        Format::Simple | Format::Table | Format::Wide => {
+            let pairs: Vec<_> =
+                values.iter().map(|(key, value)| format!("{key}={}", value.trim_matches('"'))).collect();
+            // The settings are split over two lines, to fit a terminal.
+            let (first_line, second_line) = pairs.split_at(pairs.len() / 2);
+            line(format_args!("{}\n{}", first_line.join(" "), second_line.join(" ")))?;
+            print_epoch(in_force)?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+pub fn print_epoch(InForce { epoch, first, .. }: &InForce) -> Result<(), CommandError> {
+    line(format_args!("epoch {epoch} is in force from index {first} on"))
+}

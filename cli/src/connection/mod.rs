@@ -1,0 +1,147 @@
+//! Finds and connects to the cluster given on the command line.
+
+pub(crate) mod leader;
+pub(crate) mod moment;
+
+use crate::{
+    exit::{Cause, CommandError, Exit},
+    options::{
+        Global,
+        client_tls::{at, tls},
+    },
+};
+use iosdb_client::{LeaseId, MemberError, MemberErrors, Store, driver::ask};
+use iosdb_config::{ClusterFile, ConfigError};
+use iosdb_core::{
+    Span,
+    client::ClientOptions,
+    message::{Body, ClientRequest},
+};
+use iosdb_net::names;
+use iosdb_operator::{
+    Cluster,
+    access::{PLAINTEXT_ADVICE, TLS_ADVICE},
+};
+use iosdb_store::ProgramName;
+use std::net::SocketAddr;
+
+/// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
+pub const CLOSE_TIMEOUT: Span = Span::millis(200);
+
+impl From<ConfigError> for CommandError {
+    fn from(error: ConfigError) -> Self {
+        CommandError::new(Exit::Usage, error.to_string())
+    }
+}
+
+/// Reads the configuration file of `--config`, or returns the built-in configuration.
+pub fn file(global: &Global) -> Result<ClusterFile, CommandError> {
+    match &global.config {
+        Some(path) => Ok(ClusterFile::load(path)?),
+        None => Ok(ClusterFile::built_in()?),
+    }
+}
+
+pub fn client_options() -> ClientOptions {
+    ClientOptions { program: client_name(None), ..ClientOptions::default() }
+}
+
+/// The client's name, `ios LOGIN@HOST`. In a cluster without users, the history shows this name as the author of a
+/// change. Only commands such as `ios lock` add their process id, because each distinct name takes a row in the store's
+/// table of authors.
+#[expect(clippy::disallowed_methods, reason = "the login name is not a setting")]
+pub fn client_name(process: Option<u32>) -> String {
+    let variable = |name| std::env::var(name).ok().filter(|login| !login.is_empty());
+    let login = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(variable);
+    let login = login.unwrap_or_else(|| format!("uid{}", rustix::process::getuid().as_raw()));
+    let system = rustix::system::uname();
+    ProgramName { program: "ios", process, login: Some(&login), host: system.nodename().to_str().ok() }.to_string()
+}
+
+impl Global {
+    /// The cluster given on the command line.
+    pub fn cluster(&self) -> Cluster {
+        Cluster { endpoints: self.endpoints.clone(), config: self.config.clone(), tls: tls(), timeout: self.timeout }
+    }
+}
+
+/// Client addresses as `host:port`: from `--endpoints`, the configuration file, or the default ports of this machine.
+pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
+    Ok(global.cluster().addresses()?)
+}
+
+fn advice(cause: Cause) -> Option<&'static str> {
+    match cause {
+        Cause::Tls => Some(TLS_ADVICE),
+        Cause::PlaintextPassword => Some(PLAINTEXT_ADVICE),
+        _ => None,
+    }
+}
+
+/// Appends advice about TLS to the message of a command that has failed.
+pub fn with_advice(mut error: CommandError) -> CommandError {
+    if let Some(advice) = error.cause.and_then(advice) {
+        error.message += &format!("\n{advice}");
+    }
+    error
+}
+
+/// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
+pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
+    let permanent_error = |endpoint: &String| {
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
+        let error = MemberError::from(answer.err()?);
+        error.is_permanent().then(|| (endpoint.clone(), error))
+    };
+    let errors = endpoints.iter().map(permanent_error).collect::<Option<_>>();
+    errors.map_or(Ok(()), |errors| Err(CommandError::misconfigured(&MemberErrors(errors))))
+}
+
+pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
+    let invalid =
+        |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
+    names::resolve(text).map_err(|error| invalid(error.to_string()))
+}
+
+/// A client of the cluster given on the command line, with its read mode and timeout. It connects with the first
+/// request.
+pub fn open(global: &Global) -> Result<Store, CommandError> {
+    let store = Store::with_tls(endpoints(global)?, global.timeout.into(), client_options(), tls())?;
+    Ok(store.with_read_mode(global.read.unwrap_or_default()))
+}
+
+/// Runs `body` with a new client, and then ends its session.
+pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, CommandError>) -> Result<T, CommandError> {
+    let store = open(global)?;
+    let result = body(&store).map_err(|error| explain_timeout(&store, error));
+    store.with_timeout(CLOSE_TIMEOUT.into()).close();
+    result
+}
+
+/// Fails if a different cluster now answers at the client's addresses. Without this check, the client would wait
+/// forever for the original cluster.
+pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
+    // Any key will do: the read only tests whether the original cluster still answers at another address.
+    match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
+        Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Grants the lease that a following write will use. A failure is reported as "the write was not done".
+pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
+    store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
+}
+
+/// Appends the failed connections of `store` to the message of a timeout.
+pub fn explain_timeout(store: &Store, mut error: CommandError) -> CommandError {
+    if error.cause.take_if(|cause| *cause == Cause::Timeout).is_none() {
+        return error;
+    }
+    with_connection_errors(error, &store.connection_errors())
+}
+
+pub fn with_connection_errors(mut error: CommandError, errors: &MemberErrors) -> CommandError {
+    error.message.extend(errors.lines().map(|line| format!("; {line}")));
+    error.caused_by(errors.errors())
+}

@@ -1,0 +1,31 @@
+//! `ios doctor`: prints the problems and warnings of a cluster, each with its next step.
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::output::line,
+};
+use iosdb_operator::{
+    doctor::{check, summary, to_json},
+    health::ClusterHealth,
+};
+use serde_json::Value;
+
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
+    let (ClusterHealth { members, commit }, findings) = check(&global.cluster())?;
+    match global.output.unwrap_or(Format::Table) {
+        Format::Json => line(Value::from_iter(findings.iter().map(|finding| to_json(finding, &members))))?,
+        Format::Simple => findings.iter().map(|finding| finding.to_line(&members)).try_for_each(line)?,
+        Format::Table | Format::Wide => {
+            findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
+            line(summary(&findings, &members, &commit))?;
+        }
+    }
+    Ok(if commit.is_err() {
+        Exit::Unreachable
+    } else if findings.is_empty() {
+        Exit::Ok
+    } else {
+        Exit::Unhealthy
+    })
+}

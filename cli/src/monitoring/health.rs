@@ -1,0 +1,44 @@
+//! `ios health`: one line for each member, and a last line that shows whether the cluster commits writes.
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::output::{columns, data, line},
+};
+use iosdb_core::Span;
+use iosdb_operator::health::{self, HealthLine, ask_readiness};
+use serde_json::{Value, json};
+
+pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
+    let (health, lines) = health::check(&global.cluster(), wait)?;
+    match global.output.unwrap_or(Format::Table) {
+        Format::Json => line(Value::from_iter(lines.iter().map(HealthLine::to_json))),
+        Format::Table | Format::Wide => {
+            let rows: Vec<Vec<String>> = lines.iter().map(HealthLine::row).collect();
+            let mut text = columns(&["NAME", "ADDRESS", "HEALTH", "TIME"], &rows);
+            lines.iter().filter_map(HealthLine::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
+            data(text.as_bytes())
+        }
+        Format::Simple => lines.iter().try_for_each(|health_line| line(health_line.to_line())),
+    }?;
+    Ok(if health.commit.is_err() {
+        Exit::Unreachable
+    } else if lines.iter().any(|line| line.problem.is_some()) {
+        Exit::Unhealthy
+    } else {
+        Exit::Ok
+    })
+}
+
+/// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
+pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
+    let (is_ready, text) = ask_readiness(address, global.timeout).map_err(|error| {
+        let why = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
+        CommandError::new(Exit::Unreachable, why)
+    })?;
+    match global.output {
+        Some(Format::Json) => line(json!({"ready": is_ready, "answer": text.trim_end()})),
+        _ => text.lines().try_for_each(line),
+    }?;
+    Ok(if is_ready { Exit::Ok } else { Exit::Unhealthy })
+}

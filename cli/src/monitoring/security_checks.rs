@@ -1,0 +1,51 @@
+//! `ios doctor --security`: checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
+//! Authentication is checked too, although the benchmark does not require it.
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::output::{columns, data, line},
+    security::users,
+};
+use iosdb_client::Tls;
+use iosdb_config::ClusterFile;
+use iosdb_core::NodeId;
+use iosdb_operator::{
+    members::ask_all,
+    security::{Check, Verdict, check_members},
+};
+use serde_json::{Value, json};
+
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
+    let no_file =
+        || CommandError::new(Exit::Usage, "--security checks all addresses of the members: add --config FILE");
+    let (file, polled) =
+        (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(&global.cluster())?);
+    let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
+    let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+    let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];
+    all.extend(check_members(&file, &polled, anonymous_tls.as_ref()).into_iter().map(|(id, check)| (Some(id), check)));
+    if global.output == Some(Format::Json) {
+        line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
+            let (result, why) = verdict.words();
+            json!({ "node": id.map(|id| id.0), "cis": control, "check": name, "result": result, "why": why })
+        })))?;
+    } else {
+        let row = |(id, (control, name, verdict)): &(Option<NodeId>, Check)| {
+            let who = id.map_or("cluster".to_owned(), |id| id.to_string());
+            [&who, *control, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
+        };
+        data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
+        line(
+            "CIS controls 2.3 and 2.6 always hold, because a member never generates its own certificates. A member's \
+             files are checked only if the member runs on this machine",
+        )?;
+    }
+    Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
+}
+
+fn authentication_check(global: &Global) -> Check {
+    let why = "every client may do everything; run `ios user add root`, and `ios auth enable`";
+    let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
+    ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
+}

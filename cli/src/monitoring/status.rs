@@ -1,0 +1,226 @@
+//! `ios status`: a table of all members, followed by the first problem of each member.
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global},
+    process::output::{columns, data, format_span, line},
+};
+use iosdb_core::{Index, message::Report};
+use iosdb_operator::{
+    diagnosis::{Finding, diagnose},
+    members::{PolledMember, ask_all, statuses},
+};
+use serde_json::{Value, json};
+
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
+    let members = ask_all(&global.cluster())?;
+    let findings = diagnose(&members);
+    let report = StatusReport { members: &members, findings: &findings };
+    match global.output.unwrap_or(Format::Table) {
+        Format::Json => line(report.to_json())?,
+        Format::Table => data(report.table(NARROW_COLUMN_COUNT).as_bytes())?,
+        Format::Wide => data(report.table(HEADING.len()).as_bytes())?,
+        Format::Simple => report.lines().iter().try_for_each(line)?,
+    };
+    Ok(exit_code_of(&members, &findings))
+}
+
+/// The exit code. Warnings do not affect it.
+pub fn exit_code_of(members: &[PolledMember], findings: &[Finding]) -> Exit {
+    if members.iter().all(|member| member.answer.is_err()) {
+        Exit::Unreachable
+    } else if findings.iter().any(|finding| finding.is_current) {
+        Exit::Unhealthy
+    } else {
+        Exit::Ok
+    }
+}
+
+const HEADING: [&str; 14] = [
+    "NODE",
+    "ADDRESS",
+    "ROLE",
+    "VIEW",
+    "LEADER",
+    "COMMITTED",
+    "APPLIED",
+    "LAG",
+    "LOG END",
+    "REVISION",
+    "SESSIONS",
+    "STATE HASH",
+    "SYNC P99",
+    "VERSION",
+];
+/// Number of table columns that fit an 80-character terminal.
+const NARROW_COLUMN_COUNT: usize = 8;
+
+struct StatusReport<'a> {
+    members: &'a [PolledMember],
+    findings: &'a [Finding],
+}
+
+impl StatusReport<'_> {
+    /// The first finding about the member at `position` in `members`.
+    fn problem(&self, position: usize) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.member == Some(position))
+    }
+
+    fn problems(&self) -> impl Iterator<Item = &Finding> {
+        (0..self.members.len()).filter_map(|position| self.problem(position))
+    }
+
+    /// A table of the first `column_count` columns, then the problems.
+    fn table(&self, column_count: usize) -> String {
+        let mut rows = self.rows();
+        rows.iter_mut().for_each(|row| row.truncate(column_count));
+        let mut text = columns(&HEADING[..column_count], &rows);
+        self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
+        text
+    }
+
+    /// How far a member's `applied` index is behind the highest commit index that any member reports.
+    fn lag(&self, applied: Index) -> u64 {
+        statuses(self.members).map(|status| status.commit_index.0.saturating_sub(applied.0)).max().unwrap_or(0)
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        self.members.iter().map(|member| self.row(member)).collect()
+    }
+
+    fn row(&self, member: &PolledMember) -> Vec<String> {
+        let Ok(Report { status, host, .. }) = &member.answer else {
+            let mut cells = vec![member.name(), member.endpoint.clone()];
+            cells.resize(HEADING.len(), "?".to_owned());
+            return cells;
+        };
+        vec![
+            status.node.to_string(),
+            member.endpoint.clone(),
+            status.role.to_string(),
+            status.view.to_string(),
+            status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
+            status.commit_index.to_string(),
+            status.applied.to_string(),
+            self.lag(status.applied).to_string(),
+            status.last.to_string(),
+            status.revision.to_string(),
+            status.sessions.to_string(),
+            format!("{:016x}", status.state_hash),
+            format_span(host.sync_p99),
+            host.version.clone(),
+        ]
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let name = |heading: &str| heading.to_lowercase().replace(' ', "_");
+        let line = |cells: Vec<String>| {
+            let named: Vec<String> =
+                HEADING.iter().zip(cells).map(|(heading, cell)| format!("{}={cell}", name(heading))).collect();
+            named.join(" ")
+        };
+        let problems = self.problems().map(|finding| finding.to_line(self.members));
+        self.rows().into_iter().map(line).chain(problems).collect()
+    }
+
+    fn to_json(&self) -> Value {
+        let member_to_json = |(position, member): (usize, &PolledMember)| {
+            let mut value = match &member.answer {
+                Ok(report) => self.report_to_json(report),
+                Err(error) => json!({ "error": error.to_string() }),
+            };
+            value["address"] = member.endpoint.clone().into();
+            let problem = self.problem(position);
+            value["problem"] = problem.map(|finding| finding.description.as_str()).into();
+            value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();
+            value["commands"] = problem.map(|finding| finding.commands.as_slice()).unwrap_or_default().into();
+            value
+        };
+        Value::from_iter(self.members.iter().enumerate().map(member_to_json))
+    }
+
+    fn report_to_json(&self, Report { status, host, .. }: &Report) -> Value {
+        json!({
+            "node": status.node.0,
+            "incarnation": status.incarnation.0,
+            "cluster": status.cluster.map(|cluster| cluster.to_string()),
+            "role": status.role.name(),
+            "view": status.view.to_string(),
+            "leader": status.leader.map(|leader| leader.0),
+            "members": status.members.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "reachable": status.reachable.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "committed": status.commit_index.0,
+            "applied": status.applied.0,
+            "lag": self.lag(status.applied),
+            "log_end": status.last.0,
+            "revision": status.revision.0,
+            "state_hash": format!("{:016x}", status.state_hash),
+            "sessions": status.sessions,
+            "log_time_ns": status.log_time.0,
+            "entries_to_repair": status.unknown,
+            "log_incomplete": status.log_incomplete,
+            "sync_p99_ns": host.sync_p99.0,
+            "uptime_ns": host.uptime.0,
+            "version": host.version,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+    use iosdb_core::{NodeId, View};
+    use iosdb_operator::sample::{member, silent};
+
+    fn exit_code(members: &[PolledMember]) -> Exit {
+        exit_code_of(members, &diagnose(members))
+    }
+
+    #[test]
+    fn healthy_cluster_prints_only_the_table() {
+        let members = [member(0, |_| ()), member(1, |_| ())];
+        assert_eq!(exit_code(&members), Exit::Ok);
+        let report = StatusReport { members: &members, findings: &[] };
+        expect![[r#"
+            NODE  ADDRESS         ROLE      VIEW  LEADER  COMMITTED  APPLIED  LAG
+            n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0
+            n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
+        "#]]
+        .assert_eq(&report.table(NARROW_COLUMN_COUNT));
+        // The table fits 80 characters even with the long addresses and large counters of a long-running cluster.
+        let long_running_member = |id| {
+            let mut member = member(id, |report| {
+                report.status.view = View { round: 1234, node: NodeId(2) };
+                report.status.commit_index = Index(123_456_789);
+                report.status.applied = report.status.commit_index;
+            });
+            member.endpoint = format!("192.168.100.{}:7200", 100 + id);
+            member
+        };
+        let members = [long_running_member(0), long_running_member(1), long_running_member(2)];
+        let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMN_COUNT);
+        assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
+        assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());
+    }
+
+    #[test]
+    fn an_unreachable_cluster_is_not_reported_as_unhealthy() {
+        assert_eq!(exit_code(&[silent(0), silent(1)]), Exit::Unreachable);
+        let members = [silent(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
+        assert_eq!(exit_code(&members), Exit::Unhealthy);
+        let report = StatusReport { members: &members, findings: &diagnose(&members) };
+        let table = report.table(NARROW_COLUMN_COUNT);
+        let command = "start it again:\n         ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
+        assert!(table.contains(command), "{table}");
+        assert_eq!(report.rows()[0][1..4], ["127.0.0.1:8080", "?", "?"]);
+    }
+
+    #[test]
+    fn warnings_are_shown_but_do_not_change_the_exit_code() {
+        let members = [member(0, |report| report.host.durable = false)];
+        assert_eq!(exit_code(&members), Exit::Ok);
+        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
+        assert!(table.contains("soon   n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
+    }
+}

@@ -1,0 +1,103 @@
+//! `ios top`, `ios clients` and `ios du`: which clients use the cluster, and which keys take up its space.
+
+mod clients;
+mod du;
+mod survey;
+mod top;
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::{Format, Global, span},
+    process::output::{self, columns},
+};
+use clap::Subcommand;
+use iosdb_core::Span;
+use iosdb_store::files::export::insert_bytes;
+use serde_json::Value;
+use std::{ffi::OsString, os::unix::ffi::OsStrExt};
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum UsageCommand {
+    /// Show the busiest clients and prefixes of all members
+    ///
+    /// The rates cover the last 5 to 10 seconds. On a terminal, the table is redrawn until Ctrl-C. Otherwise it is
+    /// printed once, and the exit code is 8 if a member is missing from the result.
+    #[command(before_help = "Examples:\n  ios top\n  ios top --once --limit 3\n  ios top -o json")]
+    Top {
+        /// Print once, even on a terminal
+        #[arg(long)]
+        once: bool,
+        /// Redraw after this time
+        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span, conflicts_with = "once")]
+        every: Span,
+        /// Show at most this many clients and this many prefixes [default: 20, or all in JSON]
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+    /// List the connections, sessions and watches of all members
+    ///
+    /// The exit code is 8 if a member is missing from the result.
+    #[command(before_help = "Examples:\n  ios clients\n  ios clients -o json")]
+    Clients,
+    /// Show the keys, bytes and history of each prefix, and the largest keys
+    ///
+    /// The sizes count both keys and values. A prefix includes the prefixes below it. No value is transferred.
+    #[command(before_help = "Examples:\n  ios du\n  ios du /registry/ --depth 2")]
+    Du {
+        /// Measure only keys with this prefix
+        prefix: Option<OsString>,
+        /// Show this many levels below the prefix. A slash ends a level
+        #[arg(short, long, value_name = "N", default_value_t = 1)]
+        depth: u8,
+        /// Show at most this many prefixes [default: 20, or all in JSON]
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+}
+
+pub fn run(global: &Global, command: &UsageCommand) -> Result<Exit, CommandError> {
+    let rows_max = |limit: &Option<usize>| limit.unwrap_or(if is_json(global) { usize::MAX } else { 20 });
+    match command {
+        UsageCommand::Top { once, every, limit } => top::run(global, (!once).then_some(*every), rows_max(limit)),
+        UsageCommand::Clients => clients::run(global),
+        UsageCommand::Du { prefix, depth, limit } => {
+            du::run(global, prefix.as_deref().unwrap_or_default().as_bytes(), *depth, rows_max(limit))
+        }
+    }
+}
+
+fn is_json(global: &Global) -> bool {
+    global.output == Some(Format::Json)
+}
+
+/// Formats `rows` as a table. `count` is the total number of rows. If `rows` has fewer, a last line says how many are
+/// left out.
+fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize) -> String {
+    let rows = Vec::from_iter(rows);
+    match count.saturating_sub(rows.len()) {
+        0 => columns(heading, &rows),
+        more => format!("{}and {more} more\n", columns(heading, &rows)),
+    }
+}
+
+/// Formats a cell of a table. Empty content is shown as `-`.
+fn cell(bytes: impl AsRef<[u8]>) -> String {
+    match bytes.as_ref() {
+        b"" => "-".to_owned(),
+        bytes => output::cell(bytes),
+    }
+}
+
+fn format_size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
+/// Adds the field `name` to a JSON object. The field holds `bytes`, which is a key of the store or a prefix.
+fn with_bytes(mut object: Value, name: &str, bytes: &[u8]) -> Value {
+    insert_bytes(object.as_object_mut().expect("the caller passes an object"), name, bytes);
+    object
+}

@@ -1,0 +1,223 @@
+//! The options that several commands share, and the parsers of their values.
+
+pub(crate) mod client_tls;
+pub(crate) mod login;
+
+use clap::{Arg, Args, ValueEnum};
+use client_tls::{TlsOptions, endpoint};
+use iosdb_core::{
+    NodeId, Span,
+    message::{ReadMode, check_address},
+    units,
+};
+use iosdb_store::{TTL_MAX, TTL_MIN};
+use std::{ffi::OsString, path::PathBuf};
+
+/// The heading of the global options in each command's help. A separate heading puts them after the command's own
+/// options.
+pub const GLOBAL_HEADING: &str = "Global options";
+
+/// The names of all environment variables of Ios begin with this.
+pub const ENV_PREFIX: &str = "IOS_";
+
+/// The path of the configuration file on a machine that runs a member as a system service.
+const SYSTEM_CONFIG: &str = "/etc/ios/ios.toml";
+
+/// Options that every command accepts.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = GLOBAL_HEADING)]
+pub struct Global {
+    /// Read the cluster's members and settings from this file. The default is /etc/ios/ios.toml, if it exists and
+    /// IOS_CONFIG is not set to an empty string. Without a file, commands connect to the default ports of this machine.
+    /// If given on the command line, this option overrides IOS_ENDPOINTS
+    #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
+    #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',', env = "IOS_ENDPOINTS")]
+    #[arg(value_parser = endpoint)]
+    pub endpoints: Vec<String>,
+    #[command(flatten, next_help_heading = GLOBAL_HEADING)]
+    pub tls: TlsOptions,
+    /// Print answers in this format
+    #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
+    #[arg(alias = "write-out", short_alias = 'w')]
+    pub output: Option<Format>,
+    /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = span, env = "IOS_TIMEOUT")]
+    #[arg(alias = "command-timeout")]
+    pub timeout: Span,
+    /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
+    /// stale (any member, at once, perhaps with old data)
+    #[arg(long, global = true, value_name = "MODE", value_parser = read_mode)]
+    pub read: Option<ReadMode>,
+    /// After a write, print its revision on standard error. `ios undo` takes that number
+    #[arg(long, global = true)]
+    pub show_revision: bool,
+    /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
+    #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
+    pub log: Option<String>,
+    #[command(flatten, next_help_heading = GLOBAL_HEADING)]
+    pub login: login::LoginOptions,
+}
+
+impl Global {
+    /// The values of `IOS_CONFIG` and `IOS_ENDPOINTS` for a user's command that this process runs, as in `ios lock`. An
+    /// `ios` call inside that command must use the same cluster as this process, even if an option has overridden the
+    /// inherited variables. Returns nothing if this process has inherited neither variable and this machine has no
+    /// default configuration. An empty variable counts as unset. The TLS variables are passed on as well.
+    pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
+        let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        let all =
+            [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
+        let inherited = variables();
+        let is_inherited = all.iter().any(|(name, _)| inherited.iter().any(|it| it == name));
+        let is_needed = is_inherited || system_config().is_some();
+        all.into_iter().chain(self.tls.variables()).filter(|_| is_needed).collect()
+    }
+}
+
+/// The default of `--config`: the system's configuration file, unless that file is absent or `IOS_CONFIG` is empty. The
+/// file is the default even if it cannot be read, or if its existence cannot be checked. The command then fails instead
+/// of using another cluster.
+pub fn system_config() -> Option<PathBuf> {
+    let path = PathBuf::from(SYSTEM_CONFIG);
+    let is_turned_off = std::env::var_os("IOS_CONFIG").is_some_and(|value| value.is_empty());
+    (!is_turned_off && path.try_exists().unwrap_or(true)).then_some(path)
+}
+
+/// Names of all non-empty environment variables that begin with [`ENV_PREFIX`].
+pub fn variables() -> Vec<String> {
+    let non_empty = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    non_empty.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
+}
+
+/// Treats an empty environment variable as unset: scripts often pass on an unset variable as an empty one.
+pub fn without_empty_variable(argument: Arg) -> Arg {
+    let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
+    if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Format {
+    /// Columns with a heading
+    Table,
+    /// A table with more columns, for `ios status` and `ios history`
+    Wide,
+    /// One JSON value
+    Json,
+    /// Plain lines, as in the interactive client
+    Simple,
+}
+
+/// Options that select a member and its data directory.
+#[derive(Args, Clone, Debug)]
+pub struct MemberArguments {
+    /// Id of the member. Required if the configuration lists several
+    #[arg(long, value_name = "N", value_parser = node, env = "IOS_ID")]
+    pub id: Option<NodeId>,
+    /// Data directory of the member [default: ./ios-data-N]
+    #[arg(long, value_name = "DIR", env = "IOS_DATA")]
+    pub data: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Serve {
+    #[command(flatten)]
+    pub member: MemberArguments,
+    /// Format the data directory first if it is missing or empty. Only for members of a new cluster, and not with
+    /// `replace = "auto"`
+    #[arg(long)]
+    pub init: bool,
+    /// Join a running cluster, as a new member or in place of a lost disk. Give the client address of a current member.
+    /// This formats the data directory if it is missing or empty
+    #[arg(long, value_name = "HOST:PORT", value_parser = endpoint, conflicts_with = "init")]
+    pub join: Option<String>,
+    /// Let this member's new disk vote in place of the lost disk, as soon as the new disk is up to date
+    #[arg(long, requires = "join")]
+    pub replace: bool,
+    /// Listen for other members on this address. They still connect to the address in the configuration
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = address)]
+    pub listen_peer: Option<String>,
+    /// Listen for clients on this address. The address in the configuration is still the advertised one
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
+    pub listen_client: Option<String>,
+    /// Serve all kinds of clients on this address too, in addition to the client address
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
+    pub http: Option<String>,
+    /// Serve all kinds of clients on this address too, and advertise it to etcd clients
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
+    pub etcd: Option<String>,
+    /// Serve only health checks and metrics on this address
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = address)]
+    pub metrics: Option<String>,
+    /// Let `ios` on this machine act as root without a password, so that a lost root password can be replaced
+    #[arg(long)]
+    pub root_on_loopback: bool,
+    /// Stop cleanly when standard input ends, for example when the parent process dies
+    #[arg(long)]
+    pub until_eof: bool,
+}
+
+pub fn address(text: &str) -> Result<String, String> {
+    check_address(text).map(|()| text.to_owned())
+}
+
+/// Parses a member's id, such as `3`, or its name as all commands print it, such as `n3`.
+pub fn node(text: &str) -> Result<NodeId, String> {
+    match text.strip_prefix('n').unwrap_or(text).parse() {
+        Ok(id) if id < NodeId::LIMIT => Ok(NodeId(id)),
+        _ => Err(format!("a member id is a number from 0 to {}, or a name such as n2", NodeId::LIMIT - 1)),
+    }
+}
+
+fn read_mode(text: &str) -> Result<ReadMode, String> {
+    // The letters are those of `etcdctl get --consistency`: linearizable and serializable.
+    match text {
+        "leader" | "l" => Ok(ReadMode::Leader),
+        "participant" => Ok(ReadMode::Participant),
+        "stale" | "s" => Ok(ReadMode::Stale),
+        _ => Err("choose leader, participant or stale".to_owned()),
+    }
+}
+
+/// Parses a duration, which may be zero. A bare number means seconds.
+pub fn span_or_zero(text: &str) -> Result<Span, String> {
+    units::duration_or_seconds(text).map_err(|error| error.to_string())
+}
+
+/// Like [`span_or_zero`], but zero is an error.
+pub fn span(text: &str) -> Result<Span, String> {
+    match span_or_zero(text)? {
+        Span::ZERO => Err("must be longer than zero".to_owned()),
+        span => Ok(span),
+    }
+}
+
+/// Parses the time to live of a lease. An out-of-range value is refused here, because the store would silently clamp
+/// it.
+pub fn ttl(text: &str) -> Result<Span, String> {
+    Some(span(text)?)
+        .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))
+        .ok_or(format!("must be from {TTL_MIN} to 100 years"))
+}
+
+/// Parses an option that is a whole number of `unit`s, such as `--seconds`. The text may be a bare number, or a
+/// duration such as `2m`.
+pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
+    let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
+    let span = span.map_err(|error| error.to_string())?;
+    let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
+    let (min, max) = (unit.times(MIN.into()), unit.times(MAX.into()));
+    count.filter(|_| span.0.is_multiple_of(unit.0)).ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
+}
+
+pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
+    whole_units::<1, MAX>(Span::secs(1), text)
+}
+
+/// Parses a size, such as `4096` or `4KiB`.
+pub fn size<const MIN: u32, const MAX: u32>(text: &str) -> Result<u32, String> {
+    let bytes = units::size(text).map_err(|error| error.to_string())?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| (MIN..=MAX).contains(bytes));
+    bytes.ok_or_else(|| format!("must be from {MIN} to {MAX} bytes"))
+}

@@ -1,0 +1,168 @@
+//! Printing: answers on stdout, notices on stderr, and the formatting of tables and durations.
+//!
+//! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a log file on
+//! a full disk does not stop a member.
+//!
+//! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
+//! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes.
+
+pub use iosdb_operator::diagnosis::format_span;
+
+use crate::{
+    exit::{CommandError, Exit},
+    process::nonblocking_output,
+};
+use std::{
+    borrow::Cow,
+    fmt::Display,
+    io::{self, ErrorKind, IsTerminal, Write},
+    sync::OnceLock,
+};
+
+/// A cell with more characters than this does not widen its column. Otherwise one long key would add its length to
+/// every row.
+const PADDED_CHARS_MAX: usize = 256;
+
+static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
+static STDERR_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
+
+/// Turns on escaping for the streams that are terminals. Unit tests do not call it, so their output is the same in
+/// every environment.
+pub fn detect_terminals() {
+    STDOUT_IS_TERMINAL.get_or_init(|| io::stdout().is_terminal());
+    STDERR_IS_TERMINAL.get_or_init(|| io::stderr().is_terminal());
+}
+
+/// Whether a character is a control character, a Unicode line or paragraph separator, or a text direction control.
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `kept` stay
+/// as they are. JSON output can contain unprintable characters from U+007F upwards, because JSON does not require
+/// them to be escaped. These characters get a `\u` escape, so that the JSON stays valid.
+fn escaped(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                _ if !is_unprintable(character) || kept.contains(&character) => text.push(character),
+                '\0'..' ' => text.extend((character as u8).escape_ascii().map(char::from)),
+                _ => text.push_str(&format!("\\u{:04x}", u32::from(character))),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+fn escaped_if<'b>(is_terminal: &OnceLock<bool>, bytes: &'b [u8], kept: &[char]) -> Cow<'b, [u8]> {
+    if is_terminal.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
+}
+
+/// Formats a key or a value as a field of a line. On a terminal, line breaks are escaped too, so that the data cannot
+/// fake a line of output.
+pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
+    escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
+}
+
+/// A key or a value as a cell of a table. Line breaks are escaped even if stdout is not a terminal, so that the data
+/// cannot forge a row.
+pub fn cell(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&field(bytes)).replace('\n', "\\n")
+}
+
+/// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
+pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
+    write_stdout(&escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']))
+}
+
+/// The number of lines and columns of stdout, if it is a terminal. An unknown size counts as unlimited.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    Some([size.ws_row, size.ws_col].map(|count| if count == 0 { usize::MAX } else { count.into() }).into())
+}
+
+/// Replaces the content of the terminal, without flicker. Long lines are cut, because wrapping them would make the
+/// terminal scroll.
+pub fn redraw(text: &str) -> Result<(), CommandError> {
+    let width = terminal_size().map_or(usize::MAX, |(_, columns)| columns - 1);
+    let cut = |line: &str| String::from_iter(escaped(line.as_bytes(), &[]).chars().take(width)) + "\x1b[K\n";
+    write_stdout(format!("\x1b[H{}\x1b[J", String::from_iter(text.lines().map(cut))).as_bytes())
+}
+
+fn write_stdout(bytes: &[u8]) -> Result<(), CommandError> {
+    if let Some(stdout) = nonblocking_output::stdout() {
+        stdout.push(bytes);
+        return Ok(());
+    }
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => CommandError::new(Exit::Error, ""),
+        _ => CommandError::system("write to standard output", error),
+    })
+}
+
+pub fn line(text: impl Display) -> Result<(), CommandError> {
+    data(format!("{text}\n").as_bytes())
+}
+
+/// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
+pub fn notice(text: impl Display) {
+    let line = format!("{text}\n");
+    let line = escaped_if(&STDERR_IS_TERMINAL, line.as_bytes(), &['\n', '\t']);
+    match nonblocking_output::stderr() {
+        Some(stderr) => stderr.push(&line),
+        None => drop(io::stderr().lock().write_all(&line)),
+    }
+}
+
+/// A table with a heading: left-aligned columns, two spaces apart.
+pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
+    let names: Vec<String> = heading.iter().map(|cell| (*cell).to_owned()).collect();
+    aligned(&mut vec![0; heading.len()], &[&[names], rows].concat())
+}
+
+/// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
+/// that a table can be printed in several parts.
+pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
+    for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
+        if let width @ ..=PADDED_CHARS_MAX = cell.chars().count() {
+            widths[column] = widths[column].max(width);
+        }
+    }
+    let mut lines = String::new();
+    for row in rows {
+        let padded: Vec<String> = row.iter().zip(&*widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        lines.push_str(padded.join("  ").trim_end());
+        lines.push('\n');
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_json_stays_valid() {
+        assert_eq!(escaped(b"\x1b[2J\0\r\n\xff\xc3", &[]), r"\x1b[2J\x00\r\n\xff\xc3");
+        assert_eq!(escaped("\"\u{e9}\" \\ \u{65e5}\n".as_bytes(), &['\n']), "\"\u{e9}\" \\ \u{65e5}\n");
+        let value = serde_json::Value::from("\u{1b}\u{7f}\u{9b}\u{202e}");
+        let shown = escaped(value.to_string().as_bytes(), &[]);
+        assert_eq!(shown, r#""\u001b\u007f\u009b\u202e""#);
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
+
+    #[test]
+    fn a_cell_has_one_line() {
+        assert_eq!(cell(b"a\nb"), r"a\nb");
+    }
+
+    #[test]
+    fn a_long_cell_does_not_widen_its_column() {
+        let key = "k".repeat(70_000);
+        let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
+        assert_eq!(columns(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
+    }
+}

@@ -1,0 +1,233 @@
+//! `ios repl`: the interactive client.
+//!
+//! On a terminal it has line editing, history and completion. In a pipe it is a filter: one answer for each command,
+//! without greeting or prompt.
+
+mod completion;
+mod programs;
+
+use crate::{
+    arguments::Arguments,
+    connection::{self, explain_timeout, with_store},
+    exit::{CommandError, Exit},
+    options::Global,
+    process::output::{self, data, line},
+};
+use bytes::Bytes;
+use clap::CommandFactory;
+use completion::LineHelper;
+use iosdb_client::Store;
+use iosdb_core::Span;
+use iosdb_store::{
+    split_rewrites,
+    text::{self, VERBS, Verb},
+};
+use programs::{Interrupts, ParsedLine};
+use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
+use std::{
+    io::{self, BufRead, IsTerminal, Read},
+    path::PathBuf,
+};
+
+const PROMPT: &str = "Enter command: ";
+const HISTORY_FILE_NAME: &str = ".ios_history";
+/// The maximum length of a piped line, in bytes. This is more than a request can hold.
+const LINE_BYTES_MAX: u64 = 8 << 20;
+/// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
+const COMPLETION_TIMEOUT: Span = Span::secs(2);
+
+/// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal,
+/// the exit code does not depend on the answers.
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
+    with_store(global, |store| {
+        let mut interpreter = Interpreter { global, store, interrupts: Interrupts::handle()? };
+        if io::stdin().is_terminal() { run_on_terminal(&mut interpreter) } else { run_piped(&mut interpreter) }
+    })
+}
+
+struct Interpreter<'a> {
+    global: &'a Global,
+    store: &'a Store,
+    interrupts: Interrupts,
+}
+
+enum LineOutcome {
+    /// The line was answered, or was empty.
+    Done,
+    /// The line failed, and the reason has been printed.
+    Failed(Exit),
+    /// `exit`, or the end of the input.
+    End,
+}
+
+impl Interpreter<'_> {
+    /// Runs the commands of a line and prints their answers.
+    fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
+        // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
+        let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
+        let (first_word, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
+        let parsed = text::parse_line(input_line);
+        let non_request = match (first_word.to_lowercase().as_str(), rest.trim()) {
+            ("", _) => return Ok(LineOutcome::Done),
+            ("exit" | "quit", "") => return Ok(LineOutcome::End),
+            ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help())),
+            ("help" | "?", "if") => programs::read("txn --help", false),
+            ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
+            _ => programs::read(input_line.trim(), parsed.is_ok()),
+        };
+        match non_request {
+            Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
+            Some(ParsedLine::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Some(ParsedLine::Program(program)) => {
+                let exit = program.run(self.global, &self.interrupts)?;
+                return Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) });
+            }
+            None => {}
+        }
+        let (_, request) = match parsed {
+            Ok(parsed) => parsed,
+            Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
+        };
+        let (mut text, mut outcome) = (Vec::new(), LineOutcome::Done);
+        for (position, part) in split_rewrites(&request).into_iter().enumerate() {
+            if position > 0 {
+                text.extend_from_slice(b"; ");
+            }
+            outcome = self.execute(part, &mut text)?;
+            if matches!(outcome, LineOutcome::Failed(_)) {
+                break;
+            }
+        }
+        text.push(b'\n');
+        data(&text).map(|()| outcome)
+    }
+
+    /// Executes one request and appends its answer to `text`. Prints long answers page by page.
+    fn execute(&mut self, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, CommandError> {
+        let mut revision = None;
+        loop {
+            let answer = match self.store.send(request.clone()) {
+                Ok(answer) => answer,
+                Err(error) => {
+                    let error = explain_timeout(self.store, error.into());
+                    text.extend_from_slice(error.message.as_bytes());
+                    return Ok(LineOutcome::Failed(error.exit));
+                }
+            };
+            let revision = *revision.get_or_insert(answer.revision);
+            if let Some(page) = text::page(&request, revision, &answer.reply) {
+                text.extend_from_slice(&page.text);
+                data(&std::mem::take(text))?;
+                request = page.next;
+                continue;
+            }
+            let (formatted, outcome) = match text::format_reply(&request, &answer.reply) {
+                Ok(formatted) => (formatted, LineOutcome::Done),
+                Err(formatted) => (formatted, LineOutcome::Failed(Exit::Error)),
+            };
+            text.extend_from_slice(&formatted);
+            return Ok(outcome);
+        }
+    }
+}
+
+fn greeting() -> String {
+    format!(
+        "Ios {}, interactive client. Type `exit` to leave.\n\
+         `help` lists the commands, `help put` explains one. Tab completes keys too.",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
+fn help() -> String {
+    let mut text: String = VERBS.iter().map(describe).collect();
+    text += "    a; b; c: several commands as one atomic request\n    \
+             if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
+             \"two words\": quoted text is one argument\n\
+             Every command of ios works too, with its options, on a line of its own. Ctrl-C stops such a command:\n";
+    let root = Arguments::command();
+    let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);
+    let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
+    text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
+    text + "    help [command]: to explain a command and its options, or to show this text\n    \
+            exit: to leave the interactive client\n"
+}
+
+fn describe(verb: &Verb) -> String {
+    let space = if verb.arguments.is_empty() { "" } else { " " };
+    format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.description)
+}
+
+/// Runs every line of piped input, and continues after a line fails.
+fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
+    let mut input = io::stdin().lock();
+    let (mut worst_exit, mut failures, mut first_failed_line) = (Exit::Ok, 0, 0);
+    for number in 1.. {
+        let mut input_line = Vec::new();
+        let read = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut input_line);
+        let length = read.map_err(|error| CommandError::system("read standard input", error))?;
+        if length as u64 == LINE_BYTES_MAX {
+            return Err(CommandError::new(Exit::Usage, format!("line {number} is longer than {LINE_BYTES_MAX} bytes")));
+        }
+        let outcome = match String::from_utf8(input_line) {
+            _ if length == 0 => LineOutcome::End,
+            Ok(input_line) => interpreter.answer(&input_line)?,
+            Err(_) => {
+                line("Invalid command: the line is not UTF-8; `ios put KEY --file FILE` writes any bytes")?;
+                LineOutcome::Failed(Exit::Usage)
+            }
+        };
+        match outcome {
+            LineOutcome::Done => {}
+            LineOutcome::End => break,
+            LineOutcome::Failed(exit) => {
+                // An unknown outcome counts as the most severe failure, because the caller must not overlook it.
+                worst_exit =
+                    if [worst_exit, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst_exit.max(exit) };
+                (failures, first_failed_line) = (failures + 1, if failures == 0 { number } else { first_failed_line });
+            }
+        }
+    }
+    match failures {
+        0 => {}
+        1 => output::notice(format_args!("ios: line {first_failed_line} failed")),
+        _ => output::notice(format_args!("ios: {failures} lines failed, starting with line {first_failed_line}")),
+    }
+    Ok(worst_exit)
+}
+
+fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
+    let to_error = |error: ReadlineError| CommandError::system("use the terminal", error);
+    let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
+    let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(to_error)?;
+    let completion_options = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
+    editor.set_helper(Some(LineHelper::new(connection::open(&completion_options)?)));
+    let history = history_file();
+    if let Some(history) = &history {
+        // Fails on the first use, when there is no history yet.
+        let _ = editor.load_history(history);
+    }
+    line(greeting())?;
+    loop {
+        match editor.readline(PROMPT) {
+            Ok(input_line) => {
+                if matches!(interpreter.answer(&input_line)?, LineOutcome::End) {
+                    break;
+                }
+            }
+            Err(ReadlineError::Interrupted) => output::notice("(to exit, type `exit` or press Ctrl-D)"),
+            Err(ReadlineError::Eof) => break,
+            Err(error) => return Err(to_error(error)),
+        }
+    }
+    if let Some(history) = &history
+        && let Err(error) = editor.save_history(history)
+    {
+        output::notice(format_args!("ios: cannot save the history to {}: {error}", history.display()));
+    }
+    Ok(Exit::Ok)
+}
+
+fn history_file() -> Option<PathBuf> {
+    std::env::home_dir().map(|home| home.join(HISTORY_FILE_NAME))
+}

@@ -1,0 +1,172 @@
+//! `ios tls`: issues, renews and revokes certificates for clusters without an existing PKI.
+
+mod authority;
+
+pub use authority::{Authority, tls_table};
+
+use crate::{
+    connection::file,
+    exit::{CommandError, Exit},
+    options::{Global, node},
+    process::output::{data, notice},
+};
+use authority::DAYS_MAX;
+use clap::{Args, Subcommand};
+use iosdb_config::shell_commands::quoted;
+use iosdb_core::{Caller, NodeId};
+use rustls::pki_types::ServerName;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// The directory of the certificates, next to the configuration file.
+pub const DIRECTORY: &str = "tls";
+/// The default lifetime of a certificate.
+pub const DAYS: u32 = 365;
+/// The user whose certificate `ios tls init` makes.
+pub const FIRST_USER: &str = "root";
+
+#[derive(Args, Clone, Debug)]
+pub struct Certificates {
+    /// The directory of the certificates [default: tls, next to the --config file]
+    #[arg(long, global = true, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum Action {
+    /// Make the CAs, and certificates for all members and for the user named root; print the TLS table for ios.toml
+    #[command(before_help = "Example:\n  ios tls init --config ios.toml >> ios.toml")]
+    Init(ForMembers),
+    /// Make the certificate of a client
+    #[command(before_help = "Example:\n  ios tls issue billing")]
+    Issue {
+        /// The user, which becomes the common name of the certificate
+        #[arg(value_parser = user)]
+        user: String,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Make new certificates for members, including any that were just added to the configuration file
+    #[command(before_help = "Examples:\n  ios tls renew --config ios.toml\n  ios tls renew 3 --config ios.toml")]
+    Renew {
+        /// Ids of the members [default: all]
+        #[arg(value_name = "ID", value_parser = node)]
+        ids: Vec<NodeId>,
+        #[command(flatten)]
+        options: ForMembers,
+    },
+    /// Revoke all certificates that were made for a user or a member so far
+    #[command(before_help = "Examples:\n  ios tls revoke billing\n  ios tls revoke n2")]
+    Revoke {
+        /// A user, or a member such as n2
+        name: String,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+struct Lifetime {
+    /// For how many days the certificates are valid
+    #[arg(long, value_name = "N", default_value_t = DAYS)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX.into()))]
+    days: u32,
+}
+
+#[derive(Args, Clone, Debug)]
+struct ForMembers {
+    /// Additional names or IP addresses by which clients reach the members, for example the name of a load balancer
+    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+    #[command(flatten)]
+    lifetime: Lifetime,
+}
+
+fn host(text: &str) -> Result<String, String> {
+    ServerName::try_from(text)
+        .map(|_| text.to_owned())
+        .map_err(|_| "expected a name or an IP address, without a port".to_owned())
+}
+
+fn user(text: &str) -> Result<String, String> {
+    Caller::ANONYMOUS.with_user(text).map_err(|error| error.to_string())?;
+    if text.is_empty() || text.contains('/') {
+        return Err("a user name is used as a file name, so it cannot be empty or contain a /".to_owned());
+    }
+    if text.starts_with('n') && node(text).is_ok() {
+        return Err("that is the name of a member; `ios tls renew` makes its certificates".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Result<Exit, CommandError> {
+    let beside_config = global.config.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).join(DIRECTORY);
+    let directory = dir.as_ref().unwrap_or(&beside_config);
+    let shown = directory.display();
+    match action {
+        Action::Init(ForMembers { hosts, lifetime }) => {
+            let (members, authority) = (file(global)?.members, Authority::create(directory)?);
+            members.iter().try_for_each(|member| authority.issue_member(member, hosts, lifetime.days))?;
+            let files = authority.issue_user(FIRST_USER, lifetime.days)?;
+            let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
+            let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
+            let advice = print_table(&table, global.config.as_deref())?;
+            notice(format_args!(
+                "made {shown}. {advice}. Each member needs {shown}/trust and its own directory, such as \
+                 {shown}/{}.\nFor commands as {FIRST_USER}:  {}",
+                members[0].id,
+                export_command(&files)
+            ));
+        }
+        Action::Issue { user, lifetime } => {
+            let files = Authority::open(directory)?.issue_user(user, lifetime.days)?;
+            notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
+        }
+        Action::Renew { ids, options: ForMembers { hosts, lifetime } } => {
+            if global.config.is_none() {
+                return Err(CommandError::new(Exit::Usage, "the hosts of the members are missing: add --config FILE"));
+            }
+            let (file, authority) = (file(global)?, Authority::open(directory)?);
+            if let Some(id) = ids.iter().find(|id| file.member(**id).is_none()) {
+                return Err(CommandError::new(Exit::Usage, format!("the configuration has no [[member]] for {id}")));
+            }
+            for member in file.members.iter().filter(|member| ids.is_empty() || ids.contains(&member.id)) {
+                authority.issue_member(member, hosts, lifetime.days)?;
+                notice(format_args!("made {shown}/{0}; copy it to member {0}. No restart is needed", member.id));
+            }
+        }
+        Action::Revoke { name } => {
+            let count = Authority::open(directory)?.revoke(name)?;
+            notice(format_args!(
+                "revoked the certificates of {name}, {count} in all; copy {shown}/trust/revoked.crl to every member"
+            ));
+        }
+    }
+    notice(format_args!("Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."));
+    Ok(Exit::Ok)
+}
+
+/// Prints the TOML table `[tls]`, and returns advice on the user's next step. The configuration file is not read until
+/// the table is printed, because the shell may append the table to that file.
+fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
+    data(table.as_bytes())?;
+    // Skip anything but a regular file: reading a pipe a second time could block.
+    let text = config.filter(|path| path.is_file()).and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
+    let name = config.unwrap_or(Path::new("ios.toml")).display();
+    Ok(match text.lines().filter(|line| line.trim_start().starts_with("[tls]")).count() {
+        0 => format!("Add the printed table to {name}"),
+        1 if text.contains(table) => format!("The table [tls] in {name} names these files"),
+        1 => format!("{name} has a table [tls] already, and members use only the files that it names"),
+        _ => format!("{name} has more than one table [tls] now: merge them"),
+    })
+}
+
+/// The shell command that sets the environment variables with which `ios` finds `files`: the CA certificate, the client
+/// certificate and the client's key.
+pub fn export_command(files: &[PathBuf; 3]) -> String {
+    let text = |path: &PathBuf| quoted(&std::path::absolute(path).unwrap_or(path.clone()).display().to_string());
+    let [ca, certificate, key] = files.each_ref().map(text);
+    format!("export IOS_CACERT={ca} IOS_CERT={certificate} IOS_CERT_KEY={key}")
+}

@@ -1,0 +1,4 @@
+//! The commands for certificates, users and roles.
+
+pub mod certificates;
+pub mod users;

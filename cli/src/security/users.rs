@@ -1,0 +1,441 @@
+//! `ios user`, `ios role`, `ios auth` and `ios quota`. A new password is hashed here, so it never leaves this process.
+
+use crate::{
+    connection::with_store,
+    exit::{CommandError, Exit},
+    options::{Format, Global, login::read_new_password},
+    process::output::line,
+};
+use clap::{Args, Subcommand};
+use iosdb_client::Store;
+use iosdb_core::{Span, rights::UserLimits, units};
+use iosdb_store::{
+    Keys,
+    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, Permission, Quota, ROOT, Subject},
+};
+use serde_json::{Value, json};
+use std::num::NonZeroU32;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum UsersCommand {
+    /// Add, change or list users
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Add, change or list roles, which give users their rights
+    #[command(subcommand)]
+    Role(RoleCommand),
+    /// Turn authentication on or off, or set the lifetime of tokens
+    #[command(subcommand)]
+    Auth(AuthCommand),
+    /// Limit the total size of the keys with a prefix
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum UserCommand {
+    /// Add a user. The password comes from the terminal, or else from the first line of standard input
+    #[command(before_help = "Examples:\n  ios user add root\n  ios user add billing --prefix billing/")]
+    Add {
+        /// The name, which is also the common name in the user's certificate
+        name: String,
+        /// Also add a role with the user's name, which may read and write the keys with this prefix
+        #[arg(long, value_name = "PREFIX")]
+        prefix: Option<String>,
+        /// Grant this role. The user root gets the role root anyway
+        #[arg(long, value_name = "ROLE")]
+        role: Vec<String>,
+        /// Set no password, so that the user needs a certificate
+        #[arg(long)]
+        no_password: bool,
+    },
+    /// Delete a user, whose logins and watches end at once
+    #[command(before_help = "Example:\n  ios user delete billing")]
+    Delete(Name),
+    /// Set a new password, which ends the user's logins and tokens
+    #[command(before_help = "Example:\n  ios user passwd billing")]
+    Passwd(Name),
+    /// Give a role to a user
+    #[command(alias = "grant-role", before_help = "Example:\n  ios user grant ada ios:operator")]
+    Grant(UserAndRole),
+    /// Take a role from a user
+    #[command(alias = "revoke-role", before_help = "Example:\n  ios user revoke ada ios:operator")]
+    Revoke(UserAndRole),
+    /// Set the limits of a user. An omitted limit defaults to the highest such limit among the user's roles
+    #[command(before_help = "Example:\n  ios user limit billing --requests 1000 --watches 100")]
+    Limit(LimitArguments),
+    /// Show the roles of a user with their rights, and the limits in force
+    #[command(alias = "get", before_help = "Example:\n  ios user show billing")]
+    Show(Name),
+    /// List the names of all users
+    #[command(before_help = "Example:\n  ios user list")]
+    List,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum RoleCommand {
+    /// Add a role without rights
+    #[command(before_help = "Example:\n  ios role add readers")]
+    Add(Name),
+    /// Delete a role, and take it from its users
+    #[command(before_help = "Example:\n  ios role delete readers")]
+    Delete(Name),
+    /// Let a role read or write some keys
+    #[command(alias = "grant-permission", before_help = "Example:\n  ios role grant readers read config/ --prefix")]
+    Grant {
+        #[command(flatten)]
+        role: Name,
+        /// read, write or readwrite
+        #[arg(value_name = "RIGHT", value_parser = allow)]
+        allow: Allow,
+        #[command(flatten)]
+        keys: KeysArguments,
+    },
+    /// Take back a right. Specify the same keys as when it was granted
+    #[command(alias = "revoke-permission", before_help = "Example:\n  ios role revoke readers config/ --prefix")]
+    Revoke {
+        #[command(flatten)]
+        role: Name,
+        #[command(flatten)]
+        keys: KeysArguments,
+    },
+    /// Set the limits that apply to each user of a role. An omitted limit is removed
+    #[command(before_help = "Example:\n  ios role limit readers --requests 1000")]
+    Limit(LimitArguments),
+    /// Show the rights and limits of a role
+    #[command(alias = "get", before_help = "Example:\n  ios role show readers")]
+    Show(Name),
+    /// List the names of all roles, including the built-in roles
+    #[command(before_help = "Example:\n  ios role list")]
+    List,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum AuthCommand {
+    /// Require a user for every request. The user root must exist
+    #[command(before_help = "Example:\n  ios auth enable")]
+    Enable,
+    /// Let everybody do everything. Users and roles are kept
+    #[command(before_help = "Example:\n  ios auth disable --user root")]
+    Disable,
+    /// Show whether authentication is on
+    #[command(before_help = "Example:\n  ios auth status")]
+    Status,
+    /// Show or set the lifetime of login tokens, like etcd's --auth-token-ttl
+    ///
+    /// Using a token in the second half of its lifetime renews it.
+    #[command(before_help = "Example:\n  ios auth token-ttl 1h")]
+    TokenTtl {
+        /// From 2s to 24h. An existing token keeps its expiry time until it is renewed
+        #[arg(value_name = "DURATION", value_parser = units::duration_or_seconds)]
+        ttl: Option<Span>,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum QuotaCommand {
+    /// Limit the total size of the keys with a prefix. Writes that would exceed the limit are refused
+    #[command(before_help = "Example:\n  ios quota set billing/ 100MiB")]
+    Set {
+        /// The prefix. Its keys must not overlap with those of another quota
+        prefix: String,
+        /// The size limit. It counts keys, values, and 200 bytes of overhead for each key
+        #[arg(value_parser = units::size)]
+        size: u64,
+    },
+    /// Remove the quota of a prefix
+    #[command(before_help = "Example:\n  ios quota delete billing/")]
+    Delete {
+        /// The prefix, as shown by `ios quota list`
+        prefix: String,
+    },
+    /// List the quotas, with the bytes in use
+    #[command(before_help = "Example:\n  ios quota list")]
+    List,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct LimitArguments {
+    /// The name of the user or role
+    name: String,
+    /// Maximum number of reads, writes and new watches per second, at each member
+    #[arg(long, value_name = "N")]
+    requests: Option<NonZeroU32>,
+    /// Maximum number of open watches at each member
+    #[arg(long, value_name = "N")]
+    watches: Option<NonZeroU32>,
+    /// Maximum number of leases in the cluster
+    #[arg(long, value_name = "N")]
+    leases: Option<NonZeroU32>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Name {
+    /// The name of the user or role
+    name: String,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct UserAndRole {
+    /// The name of the user
+    name: String,
+    /// A role from `ios role add`, or a built-in role: root, ios:operator, ios:backup or ios:monitor
+    role: String,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct KeysArguments {
+    /// A single key, the start of a range, or a prefix
+    key: String,
+    /// The end of a range that starts at KEY. The end itself is excluded
+    #[arg(conflicts_with = "prefix")]
+    end: Option<String>,
+    /// All keys that begin with KEY
+    #[arg(long)]
+    prefix: bool,
+}
+
+const ALLOWS: [(&str, Allow); 3] = [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
+
+fn allow(text: &str) -> Result<Allow, &'static str> {
+    ALLOWS.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
+}
+
+/// The `key` and `end` of a permission that covers `prefix`.
+fn bounds_of_prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    match Keys::with_prefix(prefix, b"", &mut Vec::new()) {
+        Keys::Between(key, end) => (key.to_vec(), end.to_vec()),
+        all => (all.first().max(b"\0").to_vec(), vec![0]),
+    }
+}
+
+impl KeysArguments {
+    fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+        let (key, end) = (self.key.as_bytes(), self.end.as_deref().unwrap_or_default());
+        if self.prefix { bounds_of_prefix(key) } else { (key.to_vec(), end.into()) }
+    }
+}
+
+/// The output of a command, both as lines and as JSON.
+type Printed = (Vec<String>, Value);
+
+struct Session<'s> {
+    store: &'s Store,
+}
+
+pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError> {
+    let (lines, value) = with_store(global, |store| {
+        let mut session = Session { store };
+        match command {
+            UsersCommand::User(command) => session.user(command),
+            UsersCommand::Role(command) => session.role(command),
+            UsersCommand::Auth(command) => session.auth(command),
+            UsersCommand::Quota(command) => session.quota(command),
+        }
+    })?;
+    if global.output == Some(Format::Json) {
+        line(value)?
+    } else {
+        lines.iter().try_for_each(line)?
+    }
+    Ok(Exit::Ok)
+}
+
+/// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
+pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
+    with_store(global, |store| Session { store }.is_enabled())
+        .or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
+}
+
+impl Session<'_> {
+    fn is_enabled(&mut self) -> Result<bool, CommandError> {
+        Ok(matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
+    }
+
+    fn user(&mut self, command: &UserCommand) -> Result<Printed, CommandError> {
+        match command {
+            UserCommand::Add { name, prefix, role, no_password } => {
+                if prefix.is_some() {
+                    self.check_role_is_free(name)?;
+                }
+                let hash = if *no_password { None } else { Some(new_hash(name)?) };
+                let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
+                self.grant_initial_roles(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
+                    error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
+                    error
+                })
+            }
+            UserCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteUser { name }),
+            UserCommand::Passwd(Name { name }) => {
+                self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(name)?) })
+            }
+            UserCommand::Grant(UserAndRole { name, role }) => self.change(AuthRequest::GrantRole { user: name, role }),
+            UserCommand::Revoke(UserAndRole { name, role }) => {
+                self.change(AuthRequest::RevokeRole { user: name, role })
+            }
+            UserCommand::Show(Name { name }) => {
+                let (mut lines, mut roles) = (Vec::new(), serde_json::Map::new());
+                for role in self.names(AuthRequest::ShowUser { name })? {
+                    let (rights, value) = self.rights(&role)?;
+                    lines.push(role.clone());
+                    lines.extend(rights.iter().map(|right| format!("  {right}")));
+                    roles.insert(role, value);
+                }
+                let (limit_lines, limits) = self.limits(Subject::User, name)?;
+                Ok(([lines, limit_lines].concat(), json!({ "roles": roles, "limits": limits })))
+            }
+            UserCommand::Limit(arguments) => self.set_limits(Subject::User, arguments),
+            UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
+        }
+    }
+
+    /// Fails if a role named `name` exists without a user of that name. `ios user add --prefix` creates a role with
+    /// the user's name, and that role remains when the user is deleted. A new user with the same name must not inherit
+    /// the rights of the old role.
+    fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
+        if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
+            let why = format!(
+                "not done: --prefix would add the role {name}, which already exists; see `ios role delete --help`"
+            );
+            return Err(CommandError::new(Exit::NotDone, why));
+        }
+        Ok(())
+    }
+
+    /// Gives a new user its roles.
+    fn grant_initial_roles(&mut self, user: &str, prefix: Option<&str>, roles: &[String]) -> Result<(), CommandError> {
+        if let Some((key, end)) = prefix.map(|prefix| bounds_of_prefix(prefix.as_bytes())) {
+            self.change(AuthRequest::AddRole { name: user })?;
+            self.change(AuthRequest::GrantPermission { role: user, key: &key, end: &end, allow: Allow::ReadWrite })?;
+        }
+        let mut roles = roles.iter().map(String::as_str).chain((prefix.is_some() || user == ROOT).then_some(user));
+        roles.try_for_each(|role| self.change(AuthRequest::GrantRole { user, role }).map(drop))
+    }
+
+    fn role(&mut self, command: &RoleCommand) -> Result<Printed, CommandError> {
+        match command {
+            RoleCommand::Add(Name { name }) => self.change(AuthRequest::AddRole { name }),
+            RoleCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteRole { name }),
+            RoleCommand::Grant { role, allow, keys } => {
+                let (key, end) = &keys.bounds();
+                self.change(AuthRequest::GrantPermission { role: &role.name, key, end, allow: *allow })
+            }
+            RoleCommand::Revoke { role, keys } => {
+                let (key, end) = &keys.bounds();
+                self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
+            }
+            RoleCommand::Show(Name { name }) => {
+                let ((lines, rights), (limit_lines, limits)) = (self.rights(name)?, self.limits(Subject::Role, name)?);
+                Ok(([lines, limit_lines].concat(), json!({ "rights": rights, "limits": limits })))
+            }
+            RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
+            RoleCommand::List => {
+                let mut names = self.names(AuthRequest::Roles)?;
+                names.extend(BUILT_IN_ROLES.map(|(name, _)| name.to_owned()));
+                names.sort();
+                names.dedup();
+                Ok((names.clone(), json!(names)))
+            }
+        }
+    }
+
+    fn auth(&mut self, command: &AuthCommand) -> Result<Printed, CommandError> {
+        let is_enabled = match command {
+            AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
+            AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
+            AuthCommand::Status => self.is_enabled()?,
+            AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
+            AuthCommand::TokenTtl { ttl: None } => {
+                let AuthReply::TokenTtl(ttl) = self.ask(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
+                return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Span::millis(1).0 })));
+            }
+        };
+        Ok((
+            vec![format!("authentication is {}", if is_enabled { "on" } else { "off" })],
+            json!({ "enabled": is_enabled }),
+        ))
+    }
+
+    fn quota(&mut self, command: &QuotaCommand) -> Result<Printed, CommandError> {
+        let (prefix, limit) = match command {
+            QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
+            QuotaCommand::Delete { prefix } => (prefix, None),
+            QuotaCommand::List => {
+                let AuthReply::Quotas(quotas) = self.ask(AuthRequest::Quotas)? else { return Err(unexpected()) };
+                let print = |Quota { prefix, limit, used }: &Quota| {
+                    let prefix = prefix.escape_ascii().to_string();
+                    (
+                        format!("{prefix}  {used} of {limit} bytes"),
+                        json!({ "prefix": prefix, "limit": limit, "used": used }),
+                    )
+                };
+                let (lines, values): (Vec<_>, Vec<_>) = quotas.iter().map(print).unzip();
+                return Ok((lines, values.into()));
+            }
+        };
+        self.change(AuthRequest::SetQuota { prefix: prefix.as_bytes(), limit })
+    }
+
+    fn set_limits(&mut self, subject: Subject, arguments: &LimitArguments) -> Result<Printed, CommandError> {
+        let LimitArguments { ref name, requests, watches, leases } = *arguments;
+        let limits = UserLimits { requests_per_second: requests, watches, leases };
+        self.change(AuthRequest::SetLimits { subject, name, limits })
+    }
+
+    /// The limits of a user or role, in the syntax of `ios user limit`. Returns no line if no limit is set.
+    fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
+        let AuthReply::Limits(limits) = self.ask(AuthRequest::ShowLimits { subject, name })? else {
+            return Err(unexpected());
+        };
+        let all = [("requests", limits.requests_per_second), ("watches", limits.watches), ("leases", limits.leases)];
+        let options: String = all.iter().filter_map(|(name, limit)| Some(format!(" --{name} {}", (*limit)?))).collect();
+        let line = (!options.is_empty()).then(|| format!("limit{options}"));
+        Ok((line.into_iter().collect(), all.into_iter().map(|(name, limit)| (name, json!(limit))).collect()))
+    }
+
+    fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {
+        let AuthReply::Permissions(permissions) = self.ask(AuthRequest::ShowRole { name })? else {
+            return Err(unexpected());
+        };
+        let (lines, values): (Vec<_>, Vec<_>) = permissions.iter().map(describe).unzip();
+        Ok((lines, values.into()))
+    }
+
+    fn names(&mut self, request: AuthRequest<'_>) -> Result<Vec<String>, CommandError> {
+        if let AuthReply::Names(names) = self.ask(request)? { Ok(names) } else { Err(unexpected()) }
+    }
+
+    /// Sends a request that writes.
+    fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
+        self.ask(request)?;
+        Ok((vec!["OK".to_owned()], json!({})))
+    }
+
+    fn ask(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
+        let answer = self.store.send(request.to_bytes())?;
+        let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
+        AuthReply::from_reply(&answer.reply).ok_or_else(unexpected)?.map_err(not_done)
+    }
+}
+
+fn new_hash(user: &str) -> Result<String, CommandError> {
+    iosdb_server::hash_password(&read_new_password(user)?)
+        .map_err(|error| CommandError::system("hash a password", error))
+}
+
+fn unexpected() -> CommandError {
+    CommandError::new(Exit::Error, "the answer does not match the request")
+}
+
+/// A permission in the syntax of `ios role grant`, and as JSON.
+fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
+    let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
+    let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());
+    let keys = match (&key[..], &end[..]) {
+        (b"\0", b"\0") => "'' --prefix".to_owned(),
+        (_, b"") => first.clone(),
+        _ if bounds_of_prefix(key).1 == *end => format!("{first} --prefix"),
+        _ => format!("{first} {last}"),
+    };
+    (format!("{right} {keys}"), json!({ "right": right, "key": first, "end": last }))
+}

@@ -1,0 +1,6 @@
+//! The commands that configure and run members, and look into their data directories.
+
+pub mod config;
+pub mod dev;
+pub mod inspect;
+pub mod serve;

@@ -1,0 +1,436 @@
+//! `ios init` formats the data directory of a member, `ios serve` runs the member.
+
+use crate::{
+    cluster::address_checks,
+    connection::file,
+    exit::{CommandError, Exit},
+    options::{Global, MemberArguments, Serve, client_tls::tls},
+    process::{allocator, nonblocking_output, output::notice, signals, systemd},
+};
+use iosdb_config::{
+    ClusterFile, Listen, Replace,
+    shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
+};
+use iosdb_core::{Fault, NodeId};
+use iosdb_net::{ListenError, tls::TlsMode};
+use iosdb_operator::{
+    access::TLS_ADVICE,
+    doctor,
+    new_disk::{self, AwaitError, JoinError, NewDisk},
+    serve_command::{ServeCommand, systemctl},
+};
+use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
+use iosdb_store::Store;
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+/// The time limit for a graceful shutdown, during which the member transfers its leadership and finishes open requests.
+/// A shutdown exceeds the limit only if the disk hangs. Many service managers kill a process after 30 s, so the limit
+/// is shorter than that.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
+    let file = file(global)?;
+    let id = member_id(&file, arguments, global)?;
+    let data = data(arguments, id);
+    let (config, listen) = (global.config.as_deref(), Listen::default());
+    let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
+    let formatted = write_for_owner(&data, || iosdb_server::format(&data, id, &file.configuration));
+    formatted.map_err(|error| start_error(error, &file, &command))?;
+    notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
+    address_checks::warn_about_other_machine(&file, id);
+    Ok(Exit::Ok)
+}
+
+/// Calls `write` to change a data directory, for example to format it. If this process runs as root and the directory
+/// belongs to another user, that user becomes the owner of the files, and a notice says so.
+pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
+    if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
+        notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
+    }
+    Ok(())
+}
+
+/// Runs a member until shutdown or a fatal fault.
+pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
+    let mut file = file(global)?;
+    let id = member_id(&file, &serve.member, global)?;
+    let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
+    let listen = Listen { peer, client, http, etcd, metrics };
+    file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
+    exit_on_panic();
+    // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
+    // container would ignore signals until its startup is complete.
+    let stopper = Arc::new(OnceLock::new());
+    stop_on_signals(stopper.clone())?;
+    if serve.until_eof {
+        stop_at_end_of_input(stopper.clone())?;
+    }
+    let data = data(&serve.member, id);
+    let (config, log) = (global.config.as_deref(), global.log.as_deref());
+    let command = ServeCommand { id, config, data: &data, listen: &listen, log };
+    check_replace_options(global, serve, &file, &command)?;
+    let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
+    Directory::check_owner(&data).map_err(directory_error)?;
+    let join_endpoint = match (&serve.join, file.replace) {
+        (None, Replace::Auto) => await_cluster(global, &file, &command)?,
+        (given, _) => given.clone(),
+    };
+    let is_new = (serve.init || join_endpoint.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
+    if is_new {
+        let formatted = match &join_endpoint {
+            Some(endpoint) => {
+                let roster = new_disk::roster_to_join(&global.cluster(), endpoint, id)?;
+                file.add_members(id, &roster);
+                iosdb_server::format_to_join(&data, id, &file.configuration, &roster)
+            }
+            None => iosdb_server::format(&data, id, &file.configuration),
+        };
+        formatted.map_err(|error| start_error(error, &file, &command))?;
+        if serve.init && global.config.is_none() {
+            warn_about_new_cluster(&file, id, &data);
+        }
+    } else if let Some(endpoint) = join_endpoint.filter(|_| Directory::is_joining(&data)) {
+        // The roster (the list of members) is fetched again, because the log on this disk may not contain the members'
+        // current addresses yet.
+        match new_disk::roster_at(&global.cluster(), &endpoint) {
+            Ok(roster) => file.add_members(id, &roster),
+            Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
+        }
+    }
+    warn_if_readable_by_all(&data);
+    file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
+    let mut config = config_of(&file, id, data.clone());
+    if serve.root_on_loopback {
+        tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
+        config.clients.root_on_loopback = true;
+        // This member forwards requests to the leader. It must not redirect the client there, because only this member
+        // treats the client as root.
+        config.options.participant = iosdb_core::Participant::Forward;
+    }
+    let server = Server::start_with_doctor(config, empty_store(&file), doctor::examine);
+    let server = server.map_err(|error| start_error(error, &file, &command))?;
+    stopper.set(server.stopper()).expect("there is one server");
+    systemd::notify_ready(&format!("{id} has read its data and listens"));
+    spawn_thread("free memory", allocator::return_free_memory)?;
+    if let Some(disk) = NewDisk::of(&global.cluster(), &file, id, &data, serve.replace) {
+        spawn_thread("new disk", move || disk.become_voter())?;
+    }
+    let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
+    exit_code_of(end, &file, &command)
+}
+
+/// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
+/// if the members require them. The check applies even if the data directory is not empty now.
+fn check_replace_options(
+    global: &Global,
+    serve: &Serve,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+) -> Result<(), CommandError> {
+    if file.replace != Replace::Auto {
+        return Ok(());
+    }
+    if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
+        && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
+    {
+        let why = format!(
+            "with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_ADVICE}"
+        );
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    if !serve.init {
+        return Ok(());
+    }
+    let why = format!(
+        "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
+         lost disk. Remove --init. To bootstrap a new cluster, run this once: {}",
+        command.init_text()
+    );
+    Err(CommandError::new(Exit::Usage, why))
+}
+
+fn await_cluster(
+    global: &Global,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+) -> Result<Option<String>, CommandError> {
+    let config = config_of(file, command.id, command.data.to_owned());
+    let notify =
+        || systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
+    new_disk::await_cluster(&global.cluster(), &config, command, notify).map_err(|error| match error {
+        AwaitError::Config(error) => error.into(),
+        AwaitError::Directory(error) => CommandError::server(ServerError::Directory(error)),
+        AwaitError::Ports(error) => start_error(error, file, command),
+    })
+}
+
+impl From<JoinError> for CommandError {
+    fn from(error: JoinError) -> Self {
+        let message = error.to_string();
+        match error {
+            JoinError::Unreachable { why, .. } => Self::new(Exit::Unreachable, message).caused_by(why.errors()),
+            JoinError::NoStatus { why, .. } => Self::new(Exit::Unreachable, message).caused_by([&why]),
+            JoinError::NoRoster(error) => error.into(),
+            JoinError::StillRuns(_) => Self::new(Exit::NotDone, message),
+        }
+    }
+}
+
+/// The exit code of a member that has ended. If the member has failed, returns its error with a suggested command.
+fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
+    match end {
+        End::Stopped => Ok(Exit::Ok),
+        End::Fenced(fault @ Fault::Removed { .. }) => {
+            tracing::info!("{fault}");
+            Ok(Exit::Ok)
+        }
+        End::Fenced(fault) => {
+            let mut error = CommandError::from_fault(&fault);
+            if matches!(fault, Fault::Disk { .. }) {
+                error.message.extend(command.start_text().map(|text| format!(": {text}")));
+            }
+            error.message.extend(new_disk::advice::for_fault(&fault, file, command, tls()));
+            Err(error)
+        }
+        End::Poll(error) => Err(CommandError::system("wait for events", error)),
+    }
+}
+
+/// Warns if all users can read the data directory. A directory that `ios init` creates has stricter permissions.
+fn warn_if_readable_by_all(data: &Path) {
+    if Directory::is_open_to_all(data) {
+        let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+        let path = quoted(&path.display().to_string());
+        tracing::warn!("every user of this machine can read the data directory. To change that: chmod o-rwx {path}");
+    }
+}
+
+/// Warns that this member bootstraps a cluster of its own, because it has no configuration file. The user may have
+/// meant to restart an existing member, and forgotten `--config`.
+fn warn_about_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
+    let client = file.member(id).expect("checked by the caller").client_listen_address();
+    tracing::warn!(
+        data = %data.display(), client,
+        "there is no --config, so this member bootstraps a new cluster of one. To run a member of an existing cluster: \
+         ios serve --id N --config FILE --data DIR"
+    );
+}
+
+/// Adds a suggested command to a startup error.
+fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> CommandError {
+    use DirectoryError::{Blank, Formatted, Missing};
+    // Only an unfinished restore leaves a snapshot in a directory that counts as blank.
+    if let ServerError::Directory(Blank(path)) = &error
+        && path.join("snap").read_dir().is_ok_and(|mut files| files.next().is_some())
+    {
+        let path = path.display();
+        let message =
+            format!("the restore into data directory {path} has not finished. Run the same `ios restore` again");
+        return CommandError::new(Exit::Usage, message);
+    }
+    let next_command = match &error {
+        ServerError::Directory(Missing(_) | Blank(_)) => match systemctl("restart") {
+            Some(restart) => Some(format!("{} && {restart}", command.init_text())),
+            None => command.text().map(|text| format!("{text} --init")),
+        },
+        ServerError::Directory(Formatted(_)) => command.start_text(),
+        ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
+            Some(find_listener(address.port()))
+        }
+        _ => None,
+    };
+    let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
+    let advice =
+        new_disk::advice::for_start_error(&error, file, command, tls()).or_else(|| ownership_advice(&error, command));
+    let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
+    let mut error = CommandError::server(error);
+    if is_unformatted && command.config.is_none() {
+        error.message += ", and without --config its cluster has one member";
+    }
+    error.message.extend(next_command.into_iter().flat_map(|next_command| [": ".to_owned(), next_command]));
+    error.message.extend(advice);
+    error
+}
+
+/// Advice appended to the error about a plaintext port on a non-loopback address.
+fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
+    let insecure_hint = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
+    if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {
+        return format!(
+            "\nIn [tls], set both certificate and peer_certificate, and leave `clients` and `peers` at \"require\". \
+             While a running cluster switches to TLS, {insecure_hint}"
+        );
+    }
+    let (ios, config) = (quoted(&program()), command.config.and_then(absolute_text).map(|path| quoted(&path)));
+    let write_config = config.is_none().then(|| format!("\n  {ios} config example -n 1 --host HOST > ios.toml"));
+    let write_config = write_config.unwrap_or_default();
+    let config = config.unwrap_or_else(|| "ios.toml".to_owned());
+    format!(
+        "\nTo make certificates, run this once for the cluster, and copy the results to the other members:\
+         {write_config}\n  {ios} tls init --config {config} >> {config}\n\
+         Only in a network that you trust: {insecure_hint}"
+    )
+}
+
+/// Lines to append to the error if this process runs as the wrong user for the data directory.
+fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
+    let data = quoted(&absolute_text(command.data)?);
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
+    match error {
+        ServerError::Directory(DirectoryError::OtherOwner { owner, .. }) => Some(format!(
+            "\nIf systemd runs this member, use its service, such as:\n  systemctl restart ios\nOtherwise run it as \
+             {owner}:\n  {}\nOnly if root should run it from now on:\n  {chown_command}",
+            as_user(*owner, &own_command())
+        )),
+        ServerError::Directory(DirectoryError::Unusable { error, .. })
+            if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
+        {
+            Some(format!(
+                "\nIf a service runs this member, repeat the command with sudo.\nOnly if this user should run the \
+                 member, run this as root to make this user the owner of the data directory:\n  {chown_command}"
+            ))
+        }
+        _ => None,
+    }
+}
+
+/// An empty store with this member's quota.
+pub fn empty_store(file: &ClusterFile) -> Store {
+    Store::new(file.store_limits())
+}
+
+fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
+    let mut peers = std::collections::BTreeMap::new();
+    for member in &file.members {
+        peers.insert(member.id, member.peer.clone());
+    }
+    let member = file.member(id).expect("checked by the caller");
+    let clients = ClientPorts {
+        client: member.client_listen_address().clone(),
+        http: member.http_listen_address().cloned(),
+        etcd: member.etcd_listen_address().cloned(),
+        metrics: member.metrics_listen_address().cloned(),
+        tls: file.tls.for_clients(id),
+        aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
+        root_on_loopback: false,
+    };
+    ServerConfig {
+        node: id,
+        configuration: file.configuration.clone(),
+        options: file.node_options(),
+        peers,
+        listen_peers: member.listen.peer.clone(),
+        insecure: file.tls.insecure,
+        peer_tls: file.tls.for_peers(id),
+        clients,
+        limits: file.client_limits(),
+        retention: file.retention(),
+        etcd_version: file.etcd_version,
+        data,
+        persistence: file.persistence,
+    }
+}
+
+/// The member that `--id` selects. If the file lists several members, there is no default, because with a default every
+/// machine would run as the same member.
+pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, CommandError> {
+    let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
+    let id = match (arguments.id, &file.members[..]) {
+        (Some(id), _) => id,
+        (None, [only]) => only.id,
+        (None, _) => {
+            let mut message = format!("--id is missing: the configuration lists the members {}", known.join(", "));
+            if let [here] = address_checks::local_members(file)[..] {
+                message += &format!(". This machine has the address of {here}: {} --id {}", own_command(), here.0);
+            }
+            return Err(CommandError::new(Exit::Usage, message));
+        }
+    };
+    if file.member(id).is_some() {
+        return Ok(id);
+    }
+    let source = match &global.config {
+        Some(path) => format!("{} lists", path.display()),
+        None => "choose a configuration with --config; the built-in one has only member".to_owned(),
+    };
+    let mut message = format!("there is no member {}: {source} {}", id.0, known.join(", "));
+    if global.config.is_some() {
+        message += ". A new member needs its own [[member]] table in that file";
+    }
+    Err(CommandError::new(Exit::Usage, message))
+}
+
+/// The data directory: `--data`, or else the default for this member.
+pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
+    arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
+}
+
+/// Ends the whole process when any thread panics: a member must not keep running with only some of its threads.
+fn exit_on_panic() {
+    std::panic::set_hook(Box::new(|info| {
+        // The default hook is not called, because it writes directly to stderr and could block for ever.
+        let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
+        notice(format_args!("thread '{thread}' {info}"));
+        let trace = Backtrace::capture();
+        if trace.status() == BacktraceStatus::Captured {
+            notice(trace);
+        }
+        notice("ios: internal error, see above. This member exits without a graceful shutdown; start it again");
+        nonblocking_output::exit(Exit::Invariant as i32);
+    }));
+}
+
+/// Shuts the member down gracefully, and forces an exit after [`SHUTDOWN_TIMEOUT`]. If the member has not started yet,
+/// exits immediately.
+fn stop(stopper: &OnceLock<Stopper>) {
+    let Some(stopper) = stopper.get() else {
+        tracing::info!("stopped before the member had started");
+        nonblocking_output::exit(Exit::Ok as i32);
+    };
+    stopper.stop();
+    #[expect(clippy::disallowed_methods, reason = "this thread exists only to wait for the timeout")]
+    let exit_after_timeout = || {
+        std::thread::sleep(SHUTDOWN_TIMEOUT);
+        notice("ios: the member does not stop, perhaps because its disk hangs; forcing it to exit");
+        nonblocking_output::exit(Exit::Error as i32);
+    };
+    if let Err(error) = spawn_thread("stop timeout", exit_after_timeout) {
+        notice(format_args!("ios: {error}"));
+    }
+}
+
+/// The first stop signal triggers a graceful shutdown, the second an immediate exit. Reload signals are ignored,
+/// because tools such as logrotate send them to all members at once.
+fn stop_on_signals(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
+    let mut is_stopping = false;
+    signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
+        if signals::RELOAD.contains(&signal) {
+            tracing::warn!("{} is ignored: a member reads its settings only at startup", signals::name(signal));
+        } else if std::mem::replace(&mut is_stopping, true) {
+            nonblocking_output::exit(128 + signal);
+        } else {
+            tracing::info!(signal, "stopping");
+            stop(&stopper);
+        }
+    })
+}
+
+fn stop_at_end_of_input(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
+    spawn_thread("input", move || {
+        let mut ignored = [0; 256];
+        while !matches!(io::stdin().read(&mut ignored), Ok(0) | Err(_)) {}
+        stop(&stopper);
+    })
+}
+
+fn spawn_thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CommandError> {
+    let started = std::thread::Builder::new().name(name.to_owned()).spawn(body);
+    started.map(drop).map_err(|error| CommandError::system("start a thread", error))
+}
