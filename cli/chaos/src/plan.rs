@@ -1,6 +1,6 @@
 //! The faults and their order: each cycle contains every fault once, in an order set by the seed.
 
-use iosdb_core::closest_name;
+use iosdb_config::closest_name;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::fmt;

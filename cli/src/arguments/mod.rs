@@ -27,7 +27,8 @@ use crate::{
 };
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
-use iosdb_core::{NodeId, Span, closest_name};
+use iosdb_config::closest_name;
+use iosdb_core::{NodeId, Span};
 use std::{ffi::OsString, path::PathBuf};
 
 /// The help is wrapped at this column, even on a wider terminal.

@@ -12,7 +12,7 @@ use crate::{
     process::signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use iosdb_core::closest_name;
+use iosdb_config::closest_name;
 use iosdb_store::text::{self, InvalidCommand, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;

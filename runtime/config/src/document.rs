@@ -6,7 +6,7 @@ use super::{
     members::check_member,
     settings::{Draft, SETTINGS, Setting, in_section, sections},
 };
-use iosdb_core::closest_name;
+use crate::spelling::closest_name;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},

@@ -10,7 +10,7 @@
 //! too (the prototype silently used the last value), except in sections that are lists.
 
 use super::ConfigError;
-use iosdb_core::closest_name;
+use crate::spelling::closest_name;
 use std::str::Chars;
 
 /// An allowed section and its allowed keys.

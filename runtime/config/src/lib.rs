@@ -15,6 +15,7 @@ pub mod prototype;
 mod reference;
 mod settings;
 pub mod shell_commands;
+mod spelling;
 mod tls;
 mod values;
 mod warnings;
@@ -23,6 +24,7 @@ pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
+pub use spelling::closest_name;
 pub use tls::TlsTable;
 pub use values::to_json;
 

@@ -10,7 +10,7 @@ use super::{
     words::{Word, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
-use iosdb_core::{Epoch, NodeId, Span, Time, View, closest_name};
+use iosdb_core::{Epoch, NodeId, Span, Time, View};
 use std::str::FromStr;
 
 /// The reason why a text is not a valid scenario.
@@ -236,8 +236,10 @@ pub fn refinement(name: &str) -> Result<Refinement, String> {
 
 /// The error text for an unknown `name`. It suggests the closest word in `known`, or else lists all of them.
 pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
-    match closest_name(name, known.clone()) {
-        Some(suggestion) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
+    let lowercase = name.to_lowercase();
+    let distances = known.clone().into_iter().map(|it| (strsim::osa_distance(&lowercase, &it.to_lowercase()), it));
+    match distances.min().filter(|(distance, _)| *distance <= (name.chars().count() / 3).max(1)) {
+        Some((_, suggestion)) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
         None => {
             let all: Vec<&str> = known.into_iter().collect();
             format!("unknown {what} \"{name}\"; there are {}", all.join(", "))
