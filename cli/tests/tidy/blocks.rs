@@ -50,8 +50,8 @@ fn command_blocks(text: &str) -> Vec<(usize, &str)> {
 /// The name of each test function, with the text of its file.
 fn tests(tree: &Tree) -> Vec<(&str, &str)> {
     let names = |(_, text)| {
-        let functions = str::split(text, "#[test]\nfn ").skip(1);
-        functions.filter_map(move |rest| Some((rest.split_once('(')?.0, text)))
+        let functions = str::split(text, "#[test]\n").skip(1);
+        functions.filter_map(move |rest| Some((rest.split_once("fn ")?.1.split_once('(')?.0, text)))
     };
     tree.files_with_suffix(".rs").flat_map(names).collect()
 }
