@@ -63,12 +63,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
-    match command {
-        _ if !cfg!(debug_assertions) => {}
-        Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED}"),
-        Some(Command::Dev(_) | Command::Bench(_)) => output::notice(UNOPTIMISED),
-        _ => {}
-    }
+    warn_if_unoptimised(command.as_ref());
     // `ios dev` and `ios bench` ignore the system's configuration file. They start their own clusters, and must never
     // put load on the cluster that this file describes, unless the user asks for that.
     if global.config.is_none() && !matches!(command, Some(Command::Dev(_) | Command::Bench(_))) {
@@ -130,6 +125,15 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Kv(command) => kv_commands::run(&global, &command),
         Command::Claim(command) => claims::run(&global, &command),
         Command::Internal(command) => children::run(&command),
+    }
+}
+
+fn warn_if_unoptimised(command: Option<&Command>) {
+    match command {
+        _ if !cfg!(debug_assertions) => {}
+        Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED}"),
+        Some(Command::Dev(_) | Command::Bench(_)) => output::notice(UNOPTIMISED),
+        _ => {}
     }
 }
 
