@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cli/compat/install
-//! cargo test --workspace --features iosdb/backup-extras --test compat
+//! cargo test --workspace --test compat
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
@@ -11,6 +11,7 @@
 #[path = "../tests/fixture/mod.rs"]
 mod fixture;
 
+#[cfg(feature = "backup-extras")]
 mod archive;
 mod client_port;
 mod console;
