@@ -176,7 +176,10 @@ fn a_workload_file_sets_the_options_and_flags_override_it() {
     let output = { command }.current_dir(cluster.root.path()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
-    assert_eq!(stderr, "ios: workload.conf:2: unknown key \"keySise\" in [config]; did you mean \"keySize\"?\n");
+    assert_eq!(
+        stderr.trim_start_matches(iosdb::UNOPTIMISED).trim_start(),
+        "ios: workload.conf:2: unknown key \"keySise\" in [config]; did you mean \"keySize\"?\n"
+    );
 }
 
 #[test]
