@@ -297,7 +297,7 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
     let count = |parts: &[&str]| {
         cluster.log(leader).lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()
     };
-    eventually("the change is logged", || count(&["answered", "root@", "ChangeMembers epoch=2", "accepted"]) > 0);
+    eventually("the change is logged", || count(&["answered", "root@", "ChangeMembers epoch=1", "accepted"]) > 0);
     assert!(count(&["requested", "root@", "window: 9"]) > 0);
     assert_eq!(count(&["answered", "root@", "Transfer", &why]), 1);
     assert_eq!(count(&["requested", "root@", "SnapshotBlock"]), 1);
