@@ -6,33 +6,33 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm},
     server::ParsedCertificate,
 };
-use std::time::Duration;
-use x509_cert::{
-    AlgorithmIdentifier, Version,
-    certificate::{Raw, TbsCertificateInner},
-    crl::TbsCertList,
-    der::{
-        Any, AnyRef, DateTime, Decode, Encode, Tag, Tagged,
-        asn1::BitStringRef,
-        oid::{
-            ObjectIdentifier,
-            db::{rfc4519::COMMON_NAME, rfc5280},
-        },
-    },
-    ext::pkix::{ExtendedKeyUsage, SubjectAltName, name::GeneralName},
-    name::Name,
+use x509_parser::{
+    asn1_rs::ToDer,
+    prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, X509Certificate, X509Error, X509Version},
 };
 
-pub(super) const SERVER_AUTH: ObjectIdentifier = rfc5280::ID_KP_SERVER_AUTH;
-pub(super) const CLIENT_AUTH: ObjectIdentifier = rfc5280::ID_KP_CLIENT_AUTH;
+/// An extended key usage: `serverAuth` or `clientAuth`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Usage {
+    Server,
+    Client,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum HostName {
+    Dns(String),
+    Ip(Vec<u8>),
+}
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Certificate {
     pub der: Vec<u8>,
     pub is_version_1: bool,
     pub serial: Serial,
-    pub issuer: Name,
-    pub subject: Name,
+    /// Encoded, like `subject`.
+    pub issuer: Vec<u8>,
+    pub subject: Vec<u8>,
+    common_name: Option<String>,
     /// The first and the last second of the validity period, as Unix times.
     pub not_before: u64,
     pub not_after: u64,
@@ -45,11 +45,11 @@ pub(super) struct Certificate {
     signature_algorithm: Vec<u8>,
     signature: Vec<u8>,
     /// The certificate's DNS names and IP addresses.
-    pub names: Vec<GeneralName>,
+    pub names: Vec<HostName>,
     pub is_ca: bool,
     pub has_name_constraints: bool,
     /// The extended key usages. `None` allows all usages.
-    usages: Option<Vec<ObjectIdentifier>>,
+    usages: Option<Vec<Usage>>,
 }
 
 /// Identifies a certificate in a revocation list.
@@ -64,95 +64,86 @@ pub(super) struct Serial {
 /// The certificates that a revocation list revokes; `None` if the list is malformed. The list's signature and dates are
 /// not checked: the list comes from the operator and is trusted, and an outdated list is safer than none.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
-    let [signed_part, _, _] = Vec::<AnyRef<'_>>::from_der(list).ok()?[..] else { return None };
-    let mut fields: Vec<AnyRef<'_>> = signed_part.decode_as().ok()?;
-    // `x509_cert` requires the version, which a list of version 1 omits. `openssl ca -gencrl` writes such lists.
-    if fields.first()?.tag() != Tag::Integer {
-        fields.insert(0, AnyRef::new(Tag::Integer, &[Version::V1 as u8]).ok()?);
-    }
-    let list = TbsCertList::<Raw>::from_der(&fields.to_der().ok()?).ok()?;
-    let issuer = list.issuer.to_der().ok()?;
-    let numbers = list.revoked_certificates.iter().flatten().map(|entry| entry.serial_number.as_bytes().to_vec());
-    Some(numbers.map(|number| Serial { number, issuer: issuer.clone() }).collect())
+    let ([], list) = x509_parser::parse_x509_crl(list).ok()? else { return None };
+    let numbers = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
+    Some(numbers.map(|number| Serial { number, issuer: list.issuer().as_raw().to_vec() }).collect())
 }
 
 /// An algorithm as `rustls` identifies it: encoded, but without tag and length.
-fn algorithm_id(algorithm: &AlgorithmIdentifier) -> Option<Vec<u8>> {
-    Some(Any::encode_from(algorithm).ok()?.value().to_vec())
+fn algorithm_id(algorithm: &AlgorithmIdentifier<'_>) -> Option<Vec<u8>> {
+    let mut id = algorithm.algorithm.to_der_vec().ok()?;
+    if let Some(parameters) = &algorithm.parameters {
+        parameters.write_der(&mut id).ok()?;
+    }
+    Some(id)
 }
 
 /// Formats a Unix time as a date and time in UTC.
 pub(super) fn date(seconds: u64) -> String {
-    DateTime::from_unix_duration(Duration::from_secs(seconds)).map_or(seconds.to_string(), |date| date.to_string())
+    let Ok(time) = ASN1Time::from_timestamp(seconds.cast_signed()) else { return seconds.to_string() };
+    let (hour, minute, second) = time.to_datetime().to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.to_datetime().date())
 }
 
 impl Certificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
-        // The signature covers the original bytes. Encoding the decoded fields again might give other ones.
-        let [signed_part, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };
-        let fields: TbsCertificateInner<Raw> = signed_part.decode_as().ok()?;
-        let (is_version_1, key_info) = (fields.version() == Version::V1, fields.subject_public_key_info());
-        if *fields.signature() != algorithm.decode_as::<AlgorithmIdentifier>().ok()?
-            || (is_version_1 && fields.extensions().is_some())
+        let ([], parsed) = x509_parser::parse_x509_certificate(der).ok()? else { return None };
+        let (is_version_1, key_info) = (parsed.version() == X509Version::V1, parsed.public_key());
+        if parsed.signature != parsed.signature_algorithm
+            || parsed.signature_value.unused_bits != 0
+            || (is_version_1 && !parsed.extensions().is_empty())
         {
             return None;
         }
+        let (issuer, common_name) = (parsed.issuer().as_raw(), parsed.subject().iter_common_name().last());
+        let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let mut certificate = Self {
             der: der.to_vec(),
             is_version_1,
-            serial: Serial {
-                number: fields.serial_number().as_bytes().to_vec(),
-                issuer: fields.issuer().to_der().ok()?,
-            },
-            issuer: fields.issuer().clone(),
-            subject: fields.subject().clone(),
-            not_before: fields.validity().not_before.to_unix_duration().as_secs(),
-            not_after: fields.validity().not_after.to_unix_duration().as_secs(),
-            key_info: key_info.to_der().ok()?,
+            serial: Serial { number: parsed.raw_serial().to_vec(), issuer: issuer.to_vec() },
+            issuer: issuer.to_vec(),
+            subject: parsed.subject().as_raw().to_vec(),
+            common_name: common_name.and_then(|name| String::from_utf8(name.as_slice().to_vec()).ok()),
+            not_before: seconds(parsed.validity().not_before),
+            not_after: seconds(parsed.validity().not_after),
+            key_info: key_info.raw.to_vec(),
             key_algorithm: algorithm_id(&key_info.algorithm)?,
-            key: key_info.subject_public_key.as_bytes()?.to_vec(),
-            signed_part: signed_part.to_der().ok()?,
-            signature_algorithm: algorithm_id(fields.signature())?,
-            signature: signature.decode_as::<BitStringRef<'_>>().ok()?.as_bytes()?.to_vec(),
+            key: key_info.subject_public_key.data.to_vec(),
+            signed_part: parsed.tbs_certificate.as_ref().to_vec(),
+            signature_algorithm: algorithm_id(&parsed.signature)?,
+            signature: parsed.signature_value.data.to_vec(),
             ..Self::default()
         };
-        for extension in fields.extensions().into_iter().flatten() {
-            certificate.read_extension(extension.extn_id, extension.extn_value.as_bytes()).ok()?;
-        }
+        certificate.read_extensions(&parsed).ok()?;
         Some(certificate)
     }
 
-    fn read_extension(&mut self, id: ObjectIdentifier, value: &[u8]) -> x509_cert::der::Result<()> {
-        match id {
-            rfc5280::ID_CE_SUBJECT_ALT_NAME => {
-                self.names = SubjectAltName::from_der(value)?.0;
-                self.names.retain(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)));
+    fn read_extensions(&mut self, parsed: &X509Certificate<'_>) -> Result<(), X509Error> {
+        for name in parsed.subject_alternative_name()?.iter().flat_map(|names| &names.value.general_names) {
+            match name {
+                GeneralName::DNSName(name) => self.names.push(HostName::Dns((*name).to_owned())),
+                GeneralName::IPAddress(address) => self.names.push(HostName::Ip(address.to_vec())),
+                _ => {}
             }
-            // The type `BasicConstraints` would refuse an authority whose path length exceeds 255.
-            rfc5280::ID_CE_BASIC_CONSTRAINTS => {
-                self.is_ca = Vec::<AnyRef<'_>>::from_der(value)?
-                    .first()
-                    .is_some_and(|flag| flag.decode_as::<bool>() == Ok(true));
-            }
-            rfc5280::ID_CE_NAME_CONSTRAINTS => self.has_name_constraints = true,
-            rfc5280::ID_CE_EXT_KEY_USAGE => self.usages = Some(ExtendedKeyUsage::from_der(value)?.0),
-            _ => {}
         }
+        self.is_ca = parsed.basic_constraints()?.is_some_and(|constraints| constraints.value.ca);
+        // Constraints that cannot be read still count.
+        self.has_name_constraints = !matches!(parsed.name_constraints(), Ok(None));
+        self.usages = parsed.extended_key_usage()?.map(|usages| usages.value).filter(|usages| !usages.any).map(|it| {
+            it.server_auth.then_some(Usage::Server).into_iter().chain(it.client_auth.then_some(Usage::Client)).collect()
+        });
         Ok(())
     }
 
     /// Whether the certificate's extended key usage includes `usage`.
-    pub fn allows(&self, usage: ObjectIdentifier) -> bool {
-        self.usages
-            .as_ref()
-            .is_none_or(|usages| usages.contains(&usage) || usages.contains(&rfc5280::ANY_EXTENDED_KEY_USAGE))
+    pub fn allows(&self, usage: Usage) -> bool {
+        self.usages.as_ref().is_none_or(|usages| usages.contains(&usage))
     }
 
     /// The common name of the certificate's subject. If there are several, the last one is used, as in etcd.
     pub fn common_name(&self) -> Option<String> {
-        let name = self.subject.iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
-        String::from_utf8(name.value.value().to_vec()).ok()
+        self.common_name.clone()
     }
 
     /// Whether the certificate is valid for a host name or an IP address.
@@ -232,6 +223,30 @@ hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
         assert!(old.is_signed_by(&authority, super::super::provider().signature_verification_algorithms.all));
         let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
         assert_eq!(revoked_serials(&list), Some(vec![authority.serial]));
+        // An entry that cannot be read must not count as absent. This damages the tag of its date.
+        let mut damaged = list.to_vec();
+        let serial_end = damaged.windows(3).position(|bytes| bytes == [22, 23, 24]).unwrap() + 3;
+        damaged[serial_end] = 4;
+        assert_eq!(revoked_serials(&damaged), None);
+    }
+
+    #[test]
+    fn unknown_identifiers_and_kinds_of_names_are_ignored() {
+        // A UUID names an extension and a usage. The names include an X.400 address and a mail address beyond ASCII.
+        let pem = b"-----BEGIN CERTIFICATE-----
+MIIBaTCCARugAwIBAgIUZLDirPHTdJiPs4FgzfgTXP43tCowBQYDK2VwMA4xDDAK
+BgNVBAMMA29kZDAeFw0yNjEyMzExODIxNTFaFw0yNzAxMzAxODIxNTFaMA4xDDAK
+BgNVBAMMA29kZDAqMAUGAytlcAMhAMPf9xQ5vTyqdzf9y/EmXa9VQ1jNNipGKkw8
+2qFnLJ52o4GKMIGHMBoGFGmD8J2n68/e4Mehp7LAlIzI+dd2BAIFADAJBgOINwEE
+AgUAMCkGA1UdJQQiMCAGCCsGAQUFBwMCBhRpg/Cdp+vP3uDHoaeywJSMyPnXdjAU
+BgNVHREEDTALowIwAIECw7aCAWEwHQYDVR0OBBYEFD2ktE9PWwYWKQYhNzeNaSVR
+BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
++PpBKjNjLDl0CaO+XDve8DT3SVhr8Hfbwyj5bQU=
+-----END CERTIFICATE-----
+";
+        let certificate = Certificate::parse(&CertificateDer::from_pem_slice(pem).unwrap()).unwrap();
+        assert_eq!(certificate.names, [HostName::Dns("a".into())]);
+        assert!(certificate.allows(Usage::Client) && !certificate.allows(Usage::Server));
     }
 
     #[test]

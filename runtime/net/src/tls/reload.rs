@@ -7,7 +7,7 @@
 
 use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsMode, TlsSettings,
-    certificate::{Certificate, SERVER_AUTH, date},
+    certificate::{Certificate, Usage, date},
     connect, file_error,
     verify::{Side, explain},
 };
@@ -274,7 +274,10 @@ impl Reloader {
         let certificate_defects = [
             (Defect::Dates, leaf.validity_error(unix_seconds)),
             (Defect::IntermediateDates, date_error.map(|why| format!("has an intermediate certificate that {why}"))),
-            (Defect::Usage, (!leaf.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
+            (
+                Defect::Usage,
+                (!leaf.allows(Usage::Server)).then(|| "lacks the extended key usage serverAuth".to_owned()),
+            ),
             (
                 Defect::Name,
                 uncovered_host.map(|host| format!("does not cover {}, this member's address", host.to_str())),

@@ -6,7 +6,7 @@
 
 use super::{
     HOW_TO_ISSUE, SERVER_NAME_OPTION,
-    certificate::{CLIENT_AUTH, Certificate, SERVER_AUTH, Serial},
+    certificate::{Certificate, Serial, Usage},
     provider::provider,
 };
 use rustls::{
@@ -24,7 +24,6 @@ use rustls::{
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc};
-use x509_cert::der::oid::ObjectIdentifier;
 
 /// Verifies client certificates. It wraps the standard verifier of `rustls`, and keeps a list of the trusted
 /// certificates for this module's own checks.
@@ -66,12 +65,12 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 }
 
 /// Checks the validity period and the extended key usage. Neither depends on the issuer.
-fn check_dates_and_usage(certificate: &Certificate, usage: ObjectIdentifier, now: UnixTime) -> Result<(), Error> {
+fn check_dates_and_usage(certificate: &Certificate, usage: Usage, now: UnixTime) -> Result<(), Error> {
     if let Some(why) = certificate.validity_error(now.as_secs()) {
         return refuse(why);
     }
     if !certificate.allows(usage) {
-        let name = if usage == CLIENT_AUTH { "clientAuth" } else { "serverAuth" };
+        let name = if usage == Usage::Client { "clientAuth" } else { "serverAuth" };
         return refuse(format_args!("lacks the extended key usage {name}. {HOW_TO_ISSUE}"));
     }
     Ok(())
@@ -91,7 +90,7 @@ impl ClientVerifier {
         } else if !names.is_empty() && !names.contains(&name) {
             refuse(format_args!("has the common name {name:?}, which is not in peer_names"))
         } else {
-            check_dates_and_usage(certificate, SERVER_AUTH, now)
+            check_dates_and_usage(certificate, Usage::Server, now)
         }
     }
 
@@ -134,7 +133,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = parse(der)?;
-        check_dates_and_usage(&certificate, CLIENT_AUTH, now)?;
+        check_dates_and_usage(&certificate, Usage::Client, now)?;
         self.check_peer(&certificate, now)?;
         self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
         if is_among(&self.trusted, &certificate) {
@@ -191,7 +190,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
-        check_dates_and_usage(&certificate, SERVER_AUTH, now)?;
+        check_dates_and_usage(&certificate, Usage::Server, now)?;
         if certificate.is_version_1 {
             refuse(format_args!("has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"))
         } else if is_among(&self.trusted, &certificate) {
