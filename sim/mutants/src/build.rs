@@ -113,8 +113,7 @@ impl<'a> Builder<'a> {
             let mutants = self.valid().filter(|(_, mutant)| mutant.file == *file).collect();
             edited.insert(file.clone(), insert_switches(&read(&self.root.join(file))?, mutants));
         }
-        let profile = "[profile.mutant-tests]\ninherits = \"dev\"\ndebug = \"none\"\nincremental = false\n\
-                       package = { iosdb-core.opt-level = 0, iosdb-store.opt-level = 0 }\n";
+        let profile = "[profile.mutant-tests]\ninherits = \"dev\"\nincremental = false\n";
         for (file, addition) in [SWITCH_MODULE, ("Cargo.toml", profile)] {
             edited.insert(file.into(), read(&self.root.join(file))? + addition);
         }

@@ -66,5 +66,5 @@ impl<'a> CrateTests<'a> {
 }
 
 fn run(command: &mut Command, executable: &Executable, test: &str) -> Result<ExitStatus, String> {
-    Ok(process::run(command.current_dir(&executable.folder).args(["--exact", test]))?.0)
+    Ok(process::run(command.current_dir(&executable.folder).args(["--include-ignored", "--exact", test]))?.0)
 }

@@ -26,7 +26,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 2000)]
     seeds: u64,
     /// Leave out this scenario, for example because any change of timing can make it fail
-    #[arg(long, value_name = "scenarios/NAME.ios")]
+    #[arg(long, value_name = "scenarios/FOLDER/NAME.ios")]
     skip: Vec<String>,
     /// Simulate this many events for each mutant. A later run with a larger budget continues with the survivors
     #[arg(long, value_name = "N", default_value_t = 500_000)]
@@ -35,7 +35,7 @@ pub struct RunArgs {
     /// starts. With 0, no tests are built
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     test_seconds: f64,
-    /// The cargo profile of the simulator. `dev` builds in half the time, and runs at a third of the speed
+    /// The cargo profile of the simulator. `nightly` builds faster, and runs slower
     #[arg(long, default_value = "release")]
     profile: String,
     /// Number of mutants that are tested at the same time
