@@ -247,6 +247,7 @@ fn commands_accept_a_seed_instead_of_a_file() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn digest_is_independent_of_shards_and_threads() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
