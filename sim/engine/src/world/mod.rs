@@ -377,6 +377,7 @@ impl World {
         }
         self.budget.reset(&self.scenario);
         self.format(&configuration);
+        let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_LEVEL, ..options };
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (position, line) in self.scenario.plan.iter().enumerate() {
             if let Condition::At(at) = line.condition {
