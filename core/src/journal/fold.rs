@@ -279,7 +279,8 @@ impl<'r> Fold<'r> {
             evicted: self.evicted,
             entries: entries.collect(),
             commit_index: self.commit_index.max(self.base),
-            loss: last_possible_loss.is_some(),
+            // The barrier that is about to be written counts too, as it will at the next opening.
+            loss: last_possible_loss.is_some() || has_gap && self.needs_barrier,
             divergence: self.divergence,
         };
         let restated = recovered.entries.iter().filter_map(restatement);
