@@ -96,11 +96,11 @@ fn interruption(draw: &mut Draw, scenario: &Scenario) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations};
+    use crate::{coverage::Mark, generator::tests::check_situations_in};
 
     #[test]
     #[ignore = "nightly"]
     fn procedures_overlap() {
-        check_situations(combinations, &[(Mark::TransferDuringChange, 4), (Mark::ChangeDuringRepair, 2)]);
+        check_situations_in(450, combinations, &[(Mark::TransferDuringChange, 12), (Mark::ChangeDuringRepair, 6)]);
     }
 }

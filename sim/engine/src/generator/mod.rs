@@ -435,8 +435,12 @@ pub(super) mod tests {
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
     pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
+        check_situations_in(150, add_faults, expected);
+    }
+
+    pub(super) fn check_situations_in(seeds: u64, add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
-        for seed in 0..150 {
+        for seed in 0..seeds {
             let mut scenario = generate(Profile::Swarm, seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
