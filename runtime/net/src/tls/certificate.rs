@@ -7,7 +7,7 @@ use rustls::{
     server::ParsedCertificate,
 };
 use x509_parser::{
-    asn1_rs::ToDer,
+    asn1_rs::{BitString, Sequence, ToDer},
     prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, X509Certificate, X509Error, X509Version},
 };
 
@@ -90,10 +90,7 @@ impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let ([], parsed) = x509_parser::parse_x509_certificate(der).ok()? else { return None };
         let (is_version_1, key_info) = (parsed.version() == X509Version::V1, parsed.public_key());
-        if parsed.signature != parsed.signature_algorithm
-            || parsed.signature_value.unused_bits != 0
-            || (is_version_1 && !parsed.extensions().is_empty())
-        {
+        if is_version_1 && !parsed.extensions().is_empty() {
             return None;
         }
         let (issuer, common_name) = (parsed.issuer().as_raw(), parsed.subject().iter_common_name().last());
@@ -116,7 +113,14 @@ impl Certificate {
             ..Self::default()
         };
         certificate.read_extensions(&parsed).ok()?;
-        Some(certificate)
+        // No signature covers the bytes around the signed part, and the parser accepts several encodings of them.
+        (certificate.encode()? == **der).then_some(certificate)
+    }
+
+    fn encode(&self) -> Option<Vec<u8>> {
+        let sequence = |content: &[u8]| Sequence::new(content.into()).to_der_vec().ok();
+        let signature = BitString::new(0, &self.signature).to_der_vec().ok()?;
+        sequence(&[&self.signed_part[..], &sequence(&self.signature_algorithm)?, &signature].concat())
     }
 
     fn read_extensions(&mut self, parsed: &X509Certificate<'_>) -> Result<(), X509Error> {
