@@ -45,19 +45,18 @@ enum Clients {
     Builtin(Target),
 }
 
-/// The address that clients connect to. If the system has a leader, this is the leader's address, so that requests
-/// need not be forwarded.
-#[derive(Clone, Copy)]
+/// The addresses that clients connect to.
+#[derive(Clone)]
 enum Target {
-    Etcd(SocketAddr),
-    ZooKeeper(SocketAddr),
+    Etcd(Vec<SocketAddr>),
+    ZooKeeper(Vec<SocketAddr>),
     Redis(SocketAddr),
     Floor(SocketAddr),
 }
 
 impl Cluster {
     /// Starts a system with an empty data directory, and writes all keys that the loads use.
-    pub async fn start(system: System, paths: &Paths) -> Result<Self, BoxError> {
+    pub async fn start(system: System, paths: &Paths, leader_only: bool) -> Result<Self, BoxError> {
         let mut servers = Servers::new(&paths.data)?;
         let (title, target) = match system {
             System::Ios(preset) => {
@@ -67,16 +66,19 @@ impl Cluster {
             }
             System::IosAsEtcd | System::Etcd => {
                 let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
-                (title, Target::Etcd(await_leader(&mut servers, &members).await?))
+                let leader = await_leader(&mut servers, &members).await?;
+                (title, Target::Etcd(if leader_only { vec![leader] } else { members.into() }))
             }
-            System::ZooKeeper => start_zookeeper(&mut servers).await?,
+            System::ZooKeeper => start_zookeeper(&mut servers, leader_only).await?,
             System::Redis => start_redis(&mut servers).await?,
             System::Floor => start_floor(&mut servers).await?,
         };
-        let run_connection = |kind, clients, meter| target.run_connection(kind, clients, meter);
-        // A member that is already the leader might not be ready for clients yet.
-        servers.wait_for(async || probe(run_connection).await.ok()).await?;
-        fill(run_connection).await?;
+        // A member might not be ready for clients yet, although there is a leader.
+        for number in 0..3 {
+            let run_connection = |kind, clients, meter| target.clone().run_connection(number, kind, clients, meter);
+            servers.wait_for(async || probe(run_connection).await.ok()).await?;
+        }
+        fill(|kind, clients, meter| target.clone().run_connection(0, kind, clients, meter)).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };
         if system == System::ZooKeeper {
             for (load, length) in JIT_WARM_UP {
@@ -91,9 +93,9 @@ impl Cluster {
         match &self.clients {
             Clients::IosBench(bench) => bench.run(load, length).await,
             Clients::Builtin(target) => {
-                let target = *target;
-                measure(load, length, &self.servers, |kind, clients, meter| target.run_connection(kind, clients, meter))
-                    .await
+                let run_connection =
+                    |number, kind, clients, meter| target.clone().run_connection(number, kind, clients, meter);
+                measure(load, length, &self.servers, run_connection).await
             }
         }
     }
@@ -101,10 +103,18 @@ impl Cluster {
 
 impl Target {
     /// Runs all clients of one connection.
-    async fn run_connection(self, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
+    async fn run_connection(
+        self,
+        number: usize,
+        kind: RequestKind,
+        clients: u32,
+        meter: Meter,
+    ) -> Result<(), BoxError> {
         match self {
-            Target::Etcd(at) => etcd::run_connection(at, kind, clients, meter).await,
-            Target::ZooKeeper(at) => wire::run_connection(at, ZooKeeper(kind), clients, meter).await,
+            Target::Etcd(members) => etcd::run_connection(&members, kind, clients, meter).await,
+            Target::ZooKeeper(members) => {
+                wire::run_connection(members[number % members.len()], ZooKeeper(kind), clients, meter).await
+            }
             Target::Redis(at) => wire::run_connection(at, Redis(kind), clients, meter).await,
             Target::Floor(at) => wire::run_connection(at, Floor, clients, meter).await,
         }
@@ -150,7 +160,7 @@ pub async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Resu
     leader.await
 }
 
-async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxError> {
+async fn start_zookeeper(servers: &mut Servers, leader_only: bool) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (number, free_address(), free_address().port(), free_address().port()));
     let server_lines =
         members.map(|(number, _, peer, election)| format!("server.{number}=127.0.0.1:{peer}:{election}\n"));
@@ -187,7 +197,10 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
     });
     let (leader, reply) = leader.await?;
     let version = reply.split_once("version: ").and_then(|(_, rest)| rest.split(['-', ',']).next()).unwrap_or_default();
-    Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(leader)))
+    let mut addresses = members.map(|(_, client_address, ..)| client_address);
+    // The leader comes last, so that a single client talks to a follower, as two of three real ones do.
+    addresses.sort_by_key(|address| *address == leader);
+    Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(if leader_only { vec![leader] } else { addresses.into() })))
 }
 
 /// Sends `request`, and reads the response until the member closes the connection.

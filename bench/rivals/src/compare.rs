@@ -25,6 +25,9 @@ pub struct Options {
     /// share 4 connections; `get:256/4` means that they send gets instead of puts
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,256/4,256,get:256/4")]
     clients: Vec<Load>,
+    /// Connect the clients of etcd's and ZooKeeper's protocols to the leader, not to all members
+    #[arg(long)]
+    leader_only: bool,
     /// Seconds to measure in each run, after a warm-up of one second. With --kubernetes, the default is 600
     #[arg(long, value_name = "S", default_value = "4", value_parser = clap::value_parser!(u64).range(1..=3600))]
     #[arg(default_value_if("nodes", ArgPredicate::IsPresent, "600"))]
@@ -72,7 +75,7 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
             Some(package) => eprintln!("skipped: {name} is not installed (on Debian: apt-get install {package})"),
             None => {
                 eprintln!("starting {name}");
-                let cluster = Cluster::start(system, &paths).await;
+                let cluster = Cluster::start(system, &paths, options.leader_only).await;
                 clusters.push((system, cluster.map_err(|error| format!("{name}: {error}"))?));
             }
         }

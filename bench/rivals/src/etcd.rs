@@ -31,11 +31,21 @@ pub async fn status(grpc: &mut Grpc<Channel>) -> Result<StatusResponse, Status> 
 }
 
 /// Runs all clients of one connection. Answers come in any order, so each client runs in its own task.
-pub async fn run_connection(member: SocketAddr, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
-    let channel = endpoint(member)?.connect().await?;
+///
+/// As in etcd's own client, a connection consists of a socket to each member, and requests go round robin.
+pub async fn run_connection(
+    members: &[SocketAddr],
+    kind: RequestKind,
+    clients: u32,
+    meter: Meter,
+) -> Result<(), BoxError> {
+    let mut channels = Vec::new();
+    for member in members {
+        channels.push(Grpc::new(endpoint(*member)?.connect().await?));
+    }
     let mut tasks = JoinSet::new();
     for _ in 0..clients {
-        tasks.spawn(run_client(Grpc::new(channel.clone()), kind, meter.clone()));
+        tasks.spawn(run_client(channels.clone(), kind, meter.clone()));
     }
     while let Some(joined) = tasks.join_next().await {
         joined??;
@@ -47,20 +57,23 @@ pub fn endpoint(member: SocketAddr) -> Result<Endpoint, BoxError> {
     Ok(Endpoint::from_shared(format!("http://{member}"))?.tcp_nodelay(true))
 }
 
-async fn run_client(mut grpc: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
+async fn run_client(mut channels: Vec<Grpc<Channel>>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
+    let mut member = fastrand::usize(..channels.len());
     loop {
+        member = (member + 1) % channels.len();
+        let grpc = &mut channels[member];
         let started_at = Instant::now();
         let Some(key) = meter.next_key(started_at) else { return Ok(()) };
         let key = format!("bench/{key:010}").into_bytes();
         if kind == RequestKind::Get {
             let request = RangeRequest { key, ..Default::default() };
-            let found: RangeResponse = call(&mut grpc, RANGE, request).await?;
+            let found: RangeResponse = call(grpc, RANGE, request).await?;
             if found.count != 1 {
                 return Err("etcd has lost a key".into());
             }
         } else {
             let request = PutRequest { key, value: VALUE.to_vec(), lease: 0 };
-            let () = call(&mut grpc, "/etcdserverpb.KV/Put", request).await?;
+            let () = call(grpc, "/etcdserverpb.KV/Put", request).await?;
         }
         meter.record_answer(started_at, Instant::now());
     }

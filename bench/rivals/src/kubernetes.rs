@@ -42,7 +42,7 @@ const FULL_LENGTH: Duration = Duration::from_secs(600);
 pub struct Options {
     /// Simulate a Kubernetes cluster with this many nodes, instead of sending puts and gets (ios-as-etcd and etcd only)
     #[arg(long = "kubernetes", required = false, value_parser = value_parser!(u64).range(1..))]
-    #[arg(conflicts_with_all = ["clients", "rounds", "tsv", "json"])]
+    #[arg(conflicts_with_all = ["clients", "leader_only", "rounds", "tsv", "json"])]
     nodes: u64,
     /// Number of pods [default: 10 for each node]
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]

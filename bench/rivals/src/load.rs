@@ -158,12 +158,12 @@ pub async fn fill<P: Future<Output = Result<(), BoxError>>>(
     run_connection(RequestKind::Fill, FILL_CLIENTS, Meter::new(0..KEYS, Instant::now(), Duration::ZERO)).await
 }
 
-/// Measures one load. `run_connection` runs all clients of one connection.
+/// Measures one load. `run_connection` runs all clients of the connection with the given number.
 pub async fn measure<P>(
     load: Load,
     length: Duration,
     servers: &Servers,
-    run_connection: impl Fn(RequestKind, u32, Meter) -> P,
+    run_connection: impl Fn(usize, RequestKind, u32, Meter) -> P,
 ) -> Result<Metrics, BoxError>
 where
     P: Future<Output = Result<(), BoxError>> + Send + 'static,
@@ -173,7 +173,7 @@ where
     let mut connections = JoinSet::new();
     for number in 0..load.connections {
         let clients = load.clients / load.connections + u32::from(number < load.clients % load.connections);
-        connections.spawn(run_connection(load.kind, clients, meter.clone()));
+        connections.spawn(run_connection(number as usize, load.kind, clients, meter.clone()));
     }
     sleep_until(starts_at).await;
     let before = [servers.usage()?.cpu_us, cpu_time_us("self")?];
