@@ -7,6 +7,10 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU16, Ordering::Relaxed},
+    },
     thread,
     time::Duration,
 };
@@ -173,10 +177,11 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 /// A free local address. Its port is below the ephemeral range, so that no outgoing connection takes the port before
-/// the server binds it.
+/// the server binds it. Ports are handed out in order, so that two servers that have yet to start never get the same.
 pub fn free_address() -> SocketAddr {
+    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| fastrand::u16(..22_000).into());
     loop {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fastrand::u16(10_000..32_000)));
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 10_000 + NEXT.fetch_add(1, Relaxed) % 22_000));
         if TcpListener::bind(address).is_ok() {
             return address;
         }
