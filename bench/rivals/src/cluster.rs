@@ -4,6 +4,7 @@
 use crate::{
     BoxError, etcd, ios,
     load::{Load, Meter, Metrics, RequestKind, fill, measure, probe},
+    network::{Members, Network},
     servers::{Servers, free_address},
     systems::{System, ZOOKEEPER_JAR},
     wire::{self, Floor, Redis, ZooKeeper},
@@ -13,6 +14,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     process::Command,
+    time::Instant,
 };
 
 /// Loads that warm up a Java virtual machine before the measurement, so that its hot code is compiled.
@@ -131,20 +133,35 @@ pub async fn start_etcd_api(
     if system != System::Etcd {
         return Ok(("Ios, as etcd".to_owned(), ios::start(servers, &paths.ios, "simple").await?.etcd));
     }
-    let members = [1, 2, 3].map(|number| (format!("n{number}"), free_address(), free_address()));
-    let cluster = members.each_ref().map(|(name, _, peer)| format!("{name}=http://{peer}")).join(",");
-    for (name, client, peer) in &members {
-        let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
+    let members = spawn_etcd(servers, &mut Network::default()).await?;
+    Ok((etcd_title().await?, members.etcd))
+}
+
+pub async fn etcd_title() -> Result<String, BoxError> {
+    Ok(format!("etcd {}", version("etcd", "Version: ").await?))
+}
+
+/// Starts three members of etcd, and does not wait for them.
+pub async fn spawn_etcd(servers: &mut Servers, network: &mut Network) -> Result<Members, BoxError> {
+    let scheme = if network.certificates.is_some() { "https" } else { "http" };
+    let clients = [free_address(), free_address(), free_address()];
+    let peers = [network.peer_addresses().await?, network.peer_addresses().await?, network.peer_addresses().await?];
+    let cluster = [0, 1, 2].map(|id| format!("n{id}={scheme}://{}", peers[id].0)).join(",");
+    let started_at = Instant::now();
+    for (id, (peer, listen)) in peers.into_iter().enumerate() {
+        let name = &format!("n{id}");
+        let [client_url, peer_url, listen_url] = [clients[id], peer, listen].map(|at| format!("{scheme}://{at}"));
         let mut command = vec!["etcd", "--name", name, "--data-dir", name, "--log-level", "error"];
         command.extend(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
-        command.extend(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
+        command.extend(["--listen-peer-urls", &listen_url, "--initial-advertise-peer-urls", &peer_url]);
         command.extend(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
         // etcd keeps every version of a key, and by default refuses writes once its database reaches 2 GB.
         command.extend(["--quota-backend-bytes", "34359738368"]);
+        let tls_flags = network.certificates.as_ref().map(|certificates| certificates.etcd_flags(id));
+        command.extend(tls_flags.iter().flatten().map(String::as_str));
         servers.start(&command)?;
     }
-    let version = version("etcd", "Version: ").await?;
-    Ok((format!("etcd {version}"), members.map(|(_, client, _)| client)))
+    Ok(Members { native: clients, etcd: clients, started_at })
 }
 
 /// Waits until one of these members is the leader, and returns its address. The members must speak the etcd protocol.
@@ -243,7 +260,8 @@ async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError
 
 /// The word after `marker` in the version output of a program.
 async fn version(program: &str, marker: &str) -> Result<String, BoxError> {
-    let output = Command::new(program).arg("--version").output().await?;
+    let output = Command::new(program).arg("--version").output().await;
+    let output = output.map_err(|error| format!("cannot run {program}: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.split_once(marker).and_then(|(_, rest)| rest.split_whitespace().next());
     Ok(version.unwrap_or_default().to_owned())

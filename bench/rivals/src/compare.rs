@@ -5,7 +5,7 @@ use crate::{
     BoxError,
     cluster::{Cluster, Paths},
     disk::Disk,
-    kubernetes,
+    everyday, kubernetes,
     load::{Load, RequestKind},
     report::{self, Run},
     systems::{self, System},
@@ -32,8 +32,9 @@ pub struct Options {
     #[arg(long, value_name = "S", default_value = "4", value_parser = clap::value_parser!(u64).range(1..=3600))]
     #[arg(default_value_if("nodes", ArgPredicate::IsPresent, "600"))]
     seconds: u64,
-    /// Number of runs of each load; the table shows medians
+    /// Number of runs of each load; the table shows medians. With --everyday, the default is 5
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(default_value_if("everyday", "true", "5"))]
     rounds: u32,
     /// Write every run to this file, as tab-separated values
     #[arg(long, value_name = "FILE")]
@@ -51,6 +52,8 @@ pub struct Options {
     #[arg(long)]
     missing: bool,
     #[command(flatten)]
+    everyday: Option<everyday::Options>,
+    #[command(flatten)]
     kubernetes: Option<kubernetes::Options>,
 }
 
@@ -58,7 +61,7 @@ pub struct Options {
 pub async fn run(options: Options) -> Result<(), BoxError> {
     let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
     let mut systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
-    if options.kubernetes.is_some() {
+    if options.kubernetes.is_some() || options.everyday.is_some() {
         systems.retain(|(_, system)| matches!(system, System::IosAsEtcd | System::Etcd));
     }
     if options.missing {
@@ -66,6 +69,9 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
         return Ok(());
     }
     let paths = Paths { ios: options.ios.clone(), data: options.data.clone() };
+    if let Some(everyday_options) = &options.everyday {
+        return everyday::compare(everyday_options, options.rounds, &paths).await;
+    }
     if let Some(kubernetes_options) = &options.kubernetes {
         return kubernetes::compare(kubernetes_options, Duration::from_secs(options.seconds), &systems, &paths).await;
     }

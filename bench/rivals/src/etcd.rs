@@ -10,8 +10,9 @@ use messages::{PutRequest, RangeRequest, RangeResponse, StatusResponse};
 use prost::Message;
 use std::net::SocketAddr;
 use tokio::{task::JoinSet, time::Instant};
+use tokio_stream::Stream;
 use tonic::{
-    Request, Status,
+    Request, Status, Streaming,
     client::Grpc,
     codegen::http::uri::PathAndQuery,
     transport::{Channel, Endpoint},
@@ -79,12 +80,39 @@ async fn run_client(mut channels: Vec<Grpc<Channel>>, kind: RequestKind, meter: 
     }
 }
 
+/// Opens a stream in both directions.
+pub async fn open<Q, A>(
+    grpc: &mut Grpc<Channel>,
+    method: &'static str,
+    requests: impl Stream<Item = Q> + Send + 'static,
+) -> Result<Streaming<A>, BoxError>
+where
+    Q: Message + 'static,
+    A: Message + Default + 'static,
+{
+    grpc.ready().await?;
+    let codec = ProstCodec::<Q, A>::default();
+    Ok(grpc.streaming(Request::new(requests), PathAndQuery::from_static(method), codec).await?.into_inner())
+}
+
 pub async fn call<Q, A>(grpc: &mut Grpc<Channel>, method: &'static str, request: Q) -> Result<A, Status>
+where
+    Q: Message + 'static,
+    A: Message + Default + 'static,
+{
+    call_with_metadata(grpc, method, Request::new(request)).await
+}
+
+pub async fn call_with_metadata<Q, A>(
+    grpc: &mut Grpc<Channel>,
+    method: &'static str,
+    request: Request<Q>,
+) -> Result<A, Status>
 where
     Q: Message + 'static,
     A: Message + Default + 'static,
 {
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<Q, A>::default();
-    Ok(grpc.unary(Request::new(request), PathAndQuery::from_static(method), codec).await?.into_inner())
+    Ok(grpc.unary(request, PathAndQuery::from_static(method), codec).await?.into_inner())
 }

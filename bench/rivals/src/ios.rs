@@ -3,11 +3,12 @@
 use crate::{
     BoxError,
     load::{Load, Metrics, RequestKind, WARM_UP},
+    network::{Certificates, Members, Network},
     servers::{Servers, free_address},
 };
 use serde_json::Value;
 use std::{fs, net::SocketAddr, path::Path, process::Stdio, time::Duration};
-use tokio::process::Command;
+use tokio::{process::Command, time::Instant};
 
 /// The load generator (`ios bench run`), and the addresses of the members that it measures.
 pub struct Bench {
@@ -17,30 +18,61 @@ pub struct Bench {
     pub etcd: [SocketAddr; 3],
 }
 
+/// Starts three members, and waits until they take a write.
+pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
+    let members = spawn(servers, program, preset, &mut Network::default()).await?;
+    let endpoints = members.native.map(|client| client.to_string()).join(",");
+    let bench = Bench { program: absolute(program)?, endpoints, etcd: members.etcd };
+    let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
+    servers.wait_for(async || run_ios(&bench.program, &first_put).await.ok()).await?;
+    Ok(bench)
+}
+
 /// Starts three members. Their configuration is the output of `ios config example` for `preset`, with the member
 /// addresses replaced by free ones.
-pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
-    let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
-    let program = program.to_str().ok_or("the path of `ios` is not UTF-8")?.to_owned();
+pub async fn spawn(
+    servers: &mut Servers,
+    program: &Path,
+    preset: &str,
+    network: &mut Network,
+) -> Result<Members, BoxError> {
+    let program = absolute(program)?;
     let example = run_ios(&program, &["config", "example", "--preset", preset]).await?;
     let mut configuration = example.split("[[member]]").next().unwrap_or_default().to_owned();
     let members = [0, 1, 2].map(|id| (id, free_address(), free_address()));
     for (id, client, etcd) in members {
-        let peer = free_address();
-        configuration
-            .push_str(&format!("[[member]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\netcd = \"{etcd}\"\n"));
+        let (peer, listen) = network.peer_addresses().await?;
+        configuration += &format!("[[member]]\nid = {id}\nclient = \"{client}\"\netcd = \"{etcd}\"\n");
+        configuration += &format!("peer = \"{peer}\"\nlisten_peer = \"{listen}\"\n");
+    }
+    if let Some(certificates) = &network.certificates {
+        configuration += &certificates.ios_settings;
     }
     fs::write(servers.path("ios.toml"), configuration)?;
+    let started_at = Instant::now();
     for (id, ..) in members {
         let (id, data) = (id.to_string(), format!("n{id}"));
         let identity = ["--id", &id, "--data", &data, "--config", "ios.toml"];
         servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
     }
-    let endpoints = members.map(|(_, client, _)| client.to_string()).join(",");
-    let bench = Bench { program, endpoints, etcd: members.map(|(.., etcd)| etcd) };
-    let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
-    servers.wait_for(async || run_ios(&bench.program, &first_put).await.ok()).await?;
-    Ok(bench)
+    Ok(Members { native: members.map(|(_, client, _)| client), etcd: members.map(|(.., etcd)| etcd), started_at })
+}
+
+/// Makes certificates for three members on loopback, for root and for `user`.
+pub async fn issue_certificates(program: &Path, user: &str) -> Result<Certificates, BoxError> {
+    let (program, folder) = (absolute(program)?, tempfile::tempdir()?);
+    let root = absolute(folder.path())?;
+    let (file, directory) = (format!("{root}/ios.toml"), format!("{root}/tls"));
+    let member = |id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:710{id}\"\nclient = \"127.0.0.1:720{id}\"\n");
+    fs::write(&file, [0, 1, 2].map(member).concat())?;
+    let ios_settings = run_ios(&program, &["tls", "init", "--config", &file, "--dir", &directory]).await?;
+    run_ios(&program, &["tls", "issue", user, "--dir", &directory]).await?;
+    Ok(Certificates { folder, ios_settings })
+}
+
+fn absolute(path: &Path) -> Result<String, BoxError> {
+    let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(path.to_str().ok_or_else(|| format!("{} is not UTF-8", path.display()))?.to_owned())
 }
 
 impl Bench {

@@ -1,6 +1,7 @@
 //! Compares Ios with other systems on one machine under the same load. Built and run by `bench/compare`.
 
 mod compare;
+mod everyday;
 mod kubernetes;
 mod report;
 mod systems;
@@ -9,6 +10,7 @@ mod load;
 mod ios;
 mod etcd;
 mod wire;
+mod network;
 mod servers;
 mod disk;
 mod floor;

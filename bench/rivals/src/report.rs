@@ -69,14 +69,18 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
 
 /// The text below the table, which describes the rounds and the machine.
 pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
+    format!(
+        "Medians of {rounds} rounds of {seconds} s each. In brackets: the ratio to \"{reference}\" in the same round. \
+         Times and bytes are for one operation. {}",
+        machine()
+    )
+}
+
+pub fn machine() -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
     let name = names.first().and_then(|line| line.split_once(": ")).map_or("unknown model", |(_, name)| name);
-    format!(
-        "Medians of {rounds} rounds of {seconds} s each. In brackets: the ratio to \"{reference}\" in the same round. \
-         Times and bytes are for one operation. {} processors ({name}), shared by the servers and the load generator.",
-        names.len()
-    )
+    format!("{} processors ({name}), shared by the servers and the load generator.", names.len())
 }
 
 /// All runs as tab-separated text with a heading.
@@ -115,7 +119,7 @@ fn fields(run: &Run) -> Value {
 }
 
 /// The median. For an even number of values, it is the mean of the two middle ones.
-fn median(mut values: Vec<f64>) -> f64 {
+pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }

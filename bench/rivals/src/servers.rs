@@ -83,6 +83,11 @@ impl Servers {
         Ok(self.processes[number].kill()?)
     }
 
+    /// Stops a process without closing its connections, as if its machine had lost power.
+    pub fn freeze(&self, number: usize) -> Result<(), BoxError> {
+        Ok(kill_process(Pid::from_child(&self.processes[number]), Signal::STOP)?)
+    }
+
     /// Starts a killed process again, with the same command and data.
     pub fn restart(&mut self, number: usize) -> Result<(), BoxError> {
         self.usage_of_killed = self.usage_of_killed.plus(&self.processes[number])?;

@@ -13,8 +13,7 @@ use crate::{
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_stream::{StreamExt, wrappers::IntervalStream};
-use tonic::{Request, client::Grpc, codegen::http::uri::PathAndQuery};
-use tonic_prost::ProstCodec;
+use tonic::client::Grpc;
 
 /// The time between progress requests on one stream. An API server has four streams, so it sends ten requests per
 /// second.
@@ -46,12 +45,9 @@ async fn follow(
     let mut ticks = interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let progress = IntervalStream::new(ticks).map(|_| WatchRequest { create: None, progress: Some(()) });
-    let requests = Request::new(tokio_stream::once(WatchRequest { create, progress: None }).chain(progress));
+    let requests = tokio_stream::once(WatchRequest { create, progress: None }).chain(progress);
     let mut grpc = Grpc::new(etcd::endpoint(member)?.connect().await?).max_decoding_message_size(usize::MAX);
-    grpc.ready().await?;
-    let method = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-    let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
-    let mut answers = grpc.streaming(requests, method, codec).await?.into_inner();
+    let mut answers = etcd::open::<_, WatchResponse>(&mut grpc, "/etcdserverpb.Watch/Watch", requests).await?;
     while let Some(answer) = answers.message().await? {
         if answer.canceled {
             // Skip the revisions that were compacted. The checker counts their events as lost.

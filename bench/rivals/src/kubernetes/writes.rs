@@ -22,8 +22,6 @@ const CLOSED_LOOP_CLIENTS: u32 = 256;
 const MAX_IN_FLIGHT: u32 = 4096;
 /// The number of pods whose lifecycles are interleaved.
 const ACTIVE_PODS: usize = 500;
-/// `Compare.target` for the revision of the last modification.
-const MOD_REVISION: i32 = 2;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Step {

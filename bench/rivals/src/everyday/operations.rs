@@ -1,0 +1,153 @@
+//! What each operation does, and when it counts as done.
+
+use super::{
+    client::{Address, Client, HeldLock, Watch, ensure},
+    deployment::{KEY_PREFIX, KEYS, PREFIX, key},
+    matrix::{Contender, Operation},
+};
+use crate::BoxError;
+use std::{cell::Cell, time::Duration};
+use tokio::{
+    sync::{Mutex, broadcast},
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+const PAGE_KEYS: u32 = 100;
+/// Locks take turns, so that a new waiter has more than a second to get into the queue.
+const LOCKS: usize = 16;
+const EVENTS_MAX: usize = 1 << 15;
+/// The time for the first waiters to get into their queues, and for a follower to learn of all keys.
+const SETTLING_TIME: Duration = Duration::from_millis(400);
+
+/// The clients of one member.
+pub struct Application {
+    pub contender: Contender,
+    address: Address,
+    client: Client,
+    /// Watches, and reads without a quorum. So it stays at its member even if `client` is referred to the leader.
+    observer: Client,
+    /// Causes the events. It talks to the leader, so that a follower has no request of its own that tells it of them.
+    writer: Client,
+    /// The prefix of the keys that no other application uses.
+    prefix: String,
+    lease: i64,
+    events: broadcast::Receiver<Vec<u8>>,
+    locks: Vec<Mutex<ContendedLock>>,
+    handovers: Cell<usize>,
+    _watcher: JoinSet<()>,
+}
+
+impl Application {
+    pub async fn start(contender: Contender, address: Address, leader: &Address) -> Result<Self, BoxError> {
+        let (client, observer, writer) = (address.connect().await?, address.connect().await?, leader.connect().await?);
+        let prefix = format!("{PREFIX}{:08x}/", fastrand::u32(..));
+        // The first write of a client may cost more, and is an operation of its own.
+        writer.put(&key(0)).await?;
+        let lease = client.grant().await?;
+        let ((sender, events), mut watcher) = (broadcast::channel(EVENTS_MAX), JoinSet::new());
+        watcher.spawn_local(publish(observer.watch(&format!("{prefix}events/")).await?, sender));
+        let mut locks = JoinSet::new();
+        for number in 0..LOCKS {
+            locks.spawn_local(ContendedLock::new(client.clone(), format!("{prefix}locks/{number}")));
+        }
+        let locks = locks.join_all().await.into_iter().map(|lock| lock.map(Mutex::new)).collect::<Result<_, _>>()?;
+        sleep(SETTLING_TIME).await;
+        let handovers = Cell::new(0);
+        Ok(Self {
+            contender,
+            address,
+            client,
+            observer,
+            writer,
+            prefix,
+            lease,
+            events,
+            locks,
+            handovers,
+            _watcher: watcher,
+        })
+    }
+
+    /// Returns the time at which the operation was done.
+    pub async fn perform(&self, operation: Operation) -> Result<Instant, BoxError> {
+        let key = key(fastrand::usize(..KEYS));
+        match operation {
+            Operation::Put => self.client.put(&key).await?,
+            Operation::Transaction => self.client.create(&self.new_key("objects")).await?,
+            Operation::Read => self.client.get(&key, false).await?,
+            Operation::SerializableRead => self.observer.get(&key, true).await?,
+            Operation::Page => self.client.page(KEY_PREFIX, PAGE_KEYS).await?,
+            Operation::Event => return self.cause_event().await,
+            Operation::Grant => _ = self.client.grant().await?,
+            Operation::Refresh => self.client.refresh(self.lease).await?,
+            Operation::Handover => {
+                let turn = self.handovers.replace(self.handovers.get() + 1);
+                return self.locks[turn % LOCKS].lock().await.hand_over().await;
+            }
+            Operation::Login => self.address.log_in(&key).await?,
+            Operation::NewClient => {
+                let client = self.address.connect().await?;
+                return client.put(&key).await.map(|()| Instant::now());
+            }
+        }
+        Ok(Instant::now())
+    }
+
+    async fn cause_event(&self) -> Result<Instant, BoxError> {
+        let (key, mut events) = (self.new_key("events"), self.events.resubscribe());
+        let arrival = async {
+            while events.recv().await? != key.as_bytes() {}
+            Ok(Instant::now())
+        };
+        Ok(tokio::try_join!(arrival, self.writer.put(&key))?.0)
+    }
+
+    fn new_key(&self, folder: &str) -> String {
+        format!("{}{folder}/{:016x}", self.prefix, fastrand::u64(..))
+    }
+}
+
+/// If the watch fails, the channel closes, and so all later events fail.
+async fn publish(mut watch: Watch, events: broadcast::Sender<Vec<u8>>) {
+    loop {
+        match watch.next().await {
+            Ok(keys) => keys.into_iter().for_each(|key| drop(events.send(key))),
+            Err(error) => return eprintln!("a watch has failed: {error}"),
+        }
+    }
+}
+
+/// A lock with a holder and one waiter.
+struct ContendedLock {
+    client: Client,
+    name: String,
+    holder: Option<HeldLock>,
+    waiter: JoinSet<Result<HeldLock, BoxError>>,
+}
+
+impl ContendedLock {
+    async fn new(client: Client, name: String) -> Result<Self, BoxError> {
+        let holder = Some(client.clone().lock(name.clone()).await?);
+        let mut lock = Self { client, name, holder, waiter: JoinSet::new() };
+        lock.add_waiter();
+        Ok(lock)
+    }
+
+    fn add_waiter(&mut self) {
+        self.waiter.spawn_local(self.client.clone().lock(self.name.clone()));
+    }
+
+    async fn hand_over(&mut self) -> Result<Instant, BoxError> {
+        let holder = self.holder.take().ok_or("an earlier handover has failed")?;
+        ensure(self.waiter.try_join_next().transpose()?.transpose()?.is_none(), "a lock has two holders")?;
+        let acquisition = async {
+            let next = self.waiter.join_next().await.expect("a held lock has a waiter")??;
+            Ok((next, Instant::now()))
+        };
+        let ((next, acquired_at), ()) = tokio::try_join!(acquisition, holder.release())?;
+        self.holder = Some(next);
+        self.add_waiter();
+        Ok(acquired_at)
+    }
+}

@@ -1,0 +1,85 @@
+//! The time until a new cluster takes its first write, and until it takes one again after the loss of its leader.
+
+use super::{
+    client::in_time,
+    deployment::{Deployment, key},
+    matrix::{Contender, Fault, Role, Row},
+    report::Results,
+};
+use crate::{BoxError, cluster::Paths, network::Network};
+use std::time::Duration;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, interval, sleep},
+};
+
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
+
+pub async fn measure(rounds: u32, paths: &Paths, results: &mut Results) {
+    for round in 1..=rounds {
+        eprintln!("start and failover, round {round}");
+        for fault in [Fault::Kill, Fault::Freeze] {
+            results.expect(Row::Failover(fault));
+            for contender in Contender::ALL {
+                match start(contender, paths).await {
+                    Ok((deployment, time)) => {
+                        results.record_time(Row::Start, contender, round, Ok(time));
+                        results.record_time(Row::Failover(fault), contender, round, fail_over(deployment, fault).await);
+                    }
+                    Err(error) => results.record_time(Row::Start, contender, round, Err(error)),
+                }
+            }
+        }
+    }
+}
+
+async fn start(contender: Contender, paths: &Paths) -> Result<(Deployment, Duration), BoxError> {
+    let deployment = Deployment::spawn(contender, paths, Network::default()).await?;
+    let attempt = || {
+        let address = deployment.address(fastrand::usize(..3));
+        async move { address.connect().await?.put(&key(0)).await }
+    };
+    let time = first_success(attempt).await? - deployment.members.started_at;
+    Ok((deployment, time))
+}
+
+async fn fail_over(mut deployment: Deployment, fault: Fault) -> Result<Duration, BoxError> {
+    let term = deployment.await_term().await?;
+    let client = deployment.address(term.member(Role::Follower)).connect().await?;
+    in_time(client.put(&key(0))).await?;
+    // The fault comes at any time between two heartbeats.
+    sleep(Duration::from_millis(fastrand::u64(500..600))).await;
+    deployment.check_term(term).await?;
+    let failed_at = Instant::now();
+    match fault {
+        Fault::Kill => deployment.servers.kill(term.leader)?,
+        Fault::Freeze => deployment.servers.freeze(term.leader)?,
+    }
+    // A signal takes a moment, in which the old leader could still answer.
+    sleep(ATTEMPT_INTERVAL).await;
+    let attempt = || {
+        let client = client.clone();
+        async move { client.put(&key(0)).await }
+    };
+    Ok(first_success(attempt).await? - failed_at)
+}
+
+/// Attempts overlap, because etcd lets a write that went to a lost leader wait for seconds.
+async fn first_success<A>(attempt: impl Fn() -> A) -> Result<Instant, BoxError>
+where
+    A: Future<Output = Result<(), BoxError>> + 'static,
+{
+    let (mut ticks, mut attempts, mut last_error) = (interval(ATTEMPT_INTERVAL), JoinSet::new(), "none".into());
+    let success = in_time(async {
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => drop(attempts.spawn_local(attempt())),
+                Some(joined) = attempts.join_next() => match joined? {
+                    Ok(()) => return Ok(Instant::now()),
+                    Err(error) => last_error = error,
+                },
+            }
+        }
+    });
+    Ok(success.await.map_err(|error| format!("{error}; last error: {last_error}"))?)
+}
