@@ -235,14 +235,14 @@ impl Gateway {
         self.connections.get(&connection).and_then(Connection::deadline)
     }
 
-    /// Starts a graceful shutdown of a connection that has timed out. Returns whether the client gets a grace period to
-    /// close the connection itself.
-    pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
-        let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
-        if is_retiring {
+    /// Aborts the streams of a connection that have timed out. If there are none, returns false: the timeout is then
+    /// that of the whole connection.
+    pub fn abort_stalled(&mut self, now: Time, connection: ConnectionId) -> bool {
+        let has_stalled = self.protocol_mut(connection).is_some_and(|protocol| protocol.abort_stalled(now));
+        if has_stalled {
             self.active_connections.insert(connection);
         }
-        is_retiring
+        has_stalled
     }
 
     fn protocol(&self, connection: ConnectionId) -> Option<&dyn Protocol> {

@@ -20,7 +20,7 @@ use hyper::{
     server::conn::http1,
     service::Service,
 };
-use iosdb_core::{Span, Time};
+use iosdb_core::Time;
 use std::{
     cell::{RefCell, RefMut},
     convert::Infallible,
@@ -35,8 +35,6 @@ use std::{
 };
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// How long a connection may be idle between two requests.
-const IDLE_TIMEOUT: Span = Span::secs(60);
 
 /// The request that is being served, and its response.
 #[derive(Default)]
@@ -227,8 +225,7 @@ impl Protocol for Http1Connection {
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             RequestPhase::Receiving => Some(self.phase_started_at + RECEIVE_TIMEOUT),
-            RequestPhase::Idle => Some(self.phase_started_at + IDLE_TIMEOUT),
-            RequestPhase::Serving => None,
+            RequestPhase::Idle | RequestPhase::Serving => None,
         }
     }
 

@@ -146,9 +146,8 @@ pub(crate) trait Protocol {
     /// Starts a graceful shutdown: refuses new calls, and notifies the client.
     fn stop(&mut self);
 
-    /// Starts a graceful shutdown of a connection that has timed out. Returns whether the client gets a grace period to
-    /// close the connection.
-    fn retire(&mut self, _now: Time) -> bool {
+    /// Aborts the streams that have waited too long for their client. Returns whether there are any.
+    fn abort_stalled(&mut self, _now: Time) -> bool {
         false
     }
 

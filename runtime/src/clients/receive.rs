@@ -34,8 +34,7 @@ impl Clients {
         for _ in 0..DEADLINES_PER_TURN {
             let Some(id) = self.table.due(now) else { break };
             let timeout = self.table.timeout(id, &self.gateway).filter(|(at, _)| *at <= now);
-            // An idle HTTP/2 client is first asked to close the connection.
-            match timeout.filter(|_| !self.gateway.retire(now, id)) {
+            match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
                 Some((_, why)) => self.close(now, id, why, inputs),
                 None => self.table.schedule(id, &self.gateway),
             }

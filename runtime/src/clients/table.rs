@@ -13,8 +13,8 @@
 //! closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
-//! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. The gateway sets the timeouts of HTTP
-//! connections.
+//! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. An HTTP connection may be silent for
+//! ever, because it can be evicted. The gateway sets the timeouts of its requests.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
@@ -59,7 +59,7 @@ const IDENTIFY_TIMEOUT: Span = Span::secs(5);
 const SEND_TIMEOUT: Span = Span::secs(30);
 /// How long a client may take to close a connection after its last response.
 const CLOSE_TIMEOUT: Span = Span::secs(1);
-/// The kernel aborts a native connection if the client reads no data for this long, or answers no keepalive probe.
+/// The kernel aborts a connection if the client reads no data for this long, or answers no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -374,15 +374,13 @@ impl Table {
     /// Sets the timeouts of a connection that has just been identified.
     pub(super) fn on_identified(&mut self, id: ConnectionId, gateway: &Gateway) -> io::Result<()> {
         self.schedule(id, gateway);
-        match self.get(id) {
-            Some(Connection { pipe, protocol: Protocol::Native(_), .. }) => {
-                // The interval varies by id, so that clients that connected together are not probed at the same time.
-                pipe.keep_alive(Duration::from_secs(60 + id.0 % 50))?;
-                pipe.set_timeout(TCP_TIMEOUT)
-            }
-            Some(connection) => connection.pipe.keep_alive(HTTP_KEEPALIVE),
-            None => Ok(()),
-        }
+        let Some(Connection { pipe, protocol, .. }) = self.get(id) else { return Ok(()) };
+        pipe.keep_alive(match protocol {
+            // The interval varies by id, so that clients that connected together are not probed at the same time.
+            Protocol::Native(_) => Duration::from_secs(60 + id.0 % 50),
+            _ => HTTP_KEEPALIVE,
+        })?;
+        pipe.set_timeout(TCP_TIMEOUT)
     }
 
     /// Updates the deadline of a connection.
@@ -402,7 +400,7 @@ impl Table {
             Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
             Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),
-            _ => gateway.deadline_of(id).map(|at| (at, "it was idle, or its request took too long")),
+            _ => gateway.deadline_of(id).map(|at| (at, "its request took too long")),
         }
     }
 

@@ -17,6 +17,8 @@ use std::{
 };
 
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
+/// The methods whose clients send any number of requests, at any time.
+const CLIENT_STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 /// A message of up to this many bytes is copied into one buffer with its gRPC prefix.
 const COALESCE_MAX: usize = 4 << 10;
 /// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
@@ -41,7 +43,8 @@ pub(super) struct Stream {
     /// Whether the client's messages may be compressed with gzip.
     uses_gzip: bool,
     message_max: usize,
-    has_received_message: bool,
+    /// Whether the method needs a request, and none has arrived.
+    awaits_request: bool,
     responder: SendResponse<Bytes>,
     /// `None` until the first message of the reply.
     reply: Option<SendStream<Bytes>>,
@@ -79,11 +82,11 @@ impl Stream {
             });
         }
         Self {
+            awaits_request: !CLIENT_STREAMS.contains(&request.uri().path()),
             body: end.is_none().then(|| request.into_body()),
             buffer: BytesMut::new(),
             uses_gzip,
             message_max,
-            has_received_message: false,
             responder,
             reply: None,
             unsent_parts: VecDeque::new(),
@@ -141,7 +144,7 @@ impl Stream {
         let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
         let cost = GZIP_SETUP_COST + length + decompressed.len();
         let result = result.and_then(|()| {
-            self.has_received_message = true;
+            self.awaits_request = false;
             events.push(Event::Message { stream, message: decompressed.into() });
             self.extract_buffered_messages(stream, events)
         });
@@ -202,13 +205,13 @@ impl Stream {
 
     fn deliver(&mut self, stream: u32, mut message: Bytes, events: &mut Vec<Event>) {
         message.advance(PREFIX_LENGTH);
-        self.has_received_message = true;
+        self.awaits_request = false;
         events.push(Event::Message { stream, message });
     }
 
     /// Whether the call is blocked on its client, which has yet to read a part of the reply or finish a message.
     pub fn waits_for_client(&self) -> bool {
-        let is_incomplete = !self.has_received_message || !self.buffer.is_empty();
+        let is_incomplete = self.awaits_request || !self.buffer.is_empty();
         !self.unsent_parts.is_empty() || (self.body.is_some() && is_incomplete)
     }
 

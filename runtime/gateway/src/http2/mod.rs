@@ -8,9 +8,9 @@
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
 //!
-//! A connection without progress is closed after [`IDLE_TIMEOUT`], unless all its calls are waiting for this member
-//! rather than for the client. So a watch may wait for events indefinitely, but a client that stops reading replies or
-//! stops sending its request is timed out.
+//! *Timeouts.* As in etcd, a connection and its streams may be silent for ever. A stream is *stalled* if its client
+//! stops in the middle of a request, or does not read the reply. After [`STALL_TIMEOUT`] without progress the stalled
+//! streams are aborted, and the others go on.
 
 mod call;
 mod plain;
@@ -18,7 +18,7 @@ mod plain;
 use crate::{
     authority,
     browsers::AllowedHosts,
-    error::Error,
+    error::{self, Error},
     json,
     shared_replies::SharedReplies,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, RESET_STREAM_DURATION, ReplyPart},
@@ -52,9 +52,7 @@ const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// How long an idle connection may go without progress. A connection is idle if it has no call, or if one of its calls
-/// waits for the client.
-const IDLE_TIMEOUT: Span = Span::secs(300);
+const STALL_TIMEOUT: Span = Span::secs(300);
 /// The gateway passes each plain request that is not a JSON call to its *driver*, the server around it. The driver
 /// works on at most this many requests of one connection at a time, and further requests wait. Otherwise one client
 /// could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.
@@ -80,12 +78,11 @@ pub(crate) struct Http2Connection {
     h2_buffered_bytes: usize,
     /// Whether the client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,
-    /// Time of the last progress: a call began, a message arrived, or a part of a reply was sent.
-    last_progress_at: Time,
-    /// Whether the idle timeout applies: the connection has no stream, or one of its streams waits for the client.
-    is_idle: bool,
-    /// When `GOAWAY` was sent because of the idle timeout.
-    retired_at: Option<Time>,
+    /// Since when a stream is stalled while the connection makes no progress: no call begins, no message arrives, and
+    /// no part of a reply is sent.
+    stalled_since: Option<Time>,
+    /// Whether the next [`Protocol::advance`] aborts the stalled streams.
+    has_timed_out: bool,
 }
 
 impl Http2Connection {
@@ -119,9 +116,8 @@ impl Http2Connection {
             plain: BTreeMap::new(),
             h2_buffered_bytes: 0,
             has_resets: false,
-            last_progress_at: opened_at,
-            is_idle: true,
-            retired_at: None,
+            stalled_since: None,
+            has_timed_out: false,
         }
     }
 
@@ -192,10 +188,12 @@ impl Http2Connection {
             has_sent |= stream.is_finished || sent.is_some();
             !stream.is_finished
         });
-        self.is_idle = (self.calls.is_empty() && self.plain.is_empty())
-            || self.calls.values().any(call::Stream::waits_for_client)
-            || self.plain.values().any(plain::Stream::waits_for_client);
         has_sent
+    }
+
+    fn stalled_streams(&self) -> impl Iterator<Item = u32> {
+        let calls = self.calls.iter().filter(|(_, call)| call.waits_for_client()).map(|(number, _)| *number);
+        calls.chain(self.plain.iter().filter(|(_, plain)| plain.waits_for_client()).map(|(number, _)| *number))
     }
 }
 
@@ -210,10 +208,9 @@ impl Protocol for Http2Connection {
     }
 
     fn deadline(&self) -> Option<Time> {
-        match (&self.phase, self.retired_at) {
-            (ConnectionPhase::Handshake(_), _) => Some(self.opened_at + RECEIVE_TIMEOUT),
-            (ConnectionPhase::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
-            (ConnectionPhase::Open(_), None) => self.is_idle.then_some(self.last_progress_at + IDLE_TIMEOUT),
+        match self.phase {
+            ConnectionPhase::Handshake(_) => Some(self.opened_at + RECEIVE_TIMEOUT),
+            ConnectionPhase::Open(_) => self.stalled_since.map(|since| since + STALL_TIMEOUT),
         }
     }
 
@@ -253,13 +250,10 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn retire(&mut self, now: Time) -> bool {
-        let should_retire = matches!(self.phase, ConnectionPhase::Open(_)) && self.retired_at.is_none();
-        if should_retire {
-            self.stop();
-            self.retired_at = Some(now);
-        }
-        should_retire
+    fn abort_stalled(&mut self, now: Time) -> bool {
+        let is_due = self.stalled_since.take_if(|since| *since + STALL_TIMEOUT <= now).is_some();
+        self.has_timed_out |= is_due;
+        is_due
     }
 
     fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies) {
@@ -306,15 +300,22 @@ impl Protocol for Http2Connection {
                 Poll::Pending => return Ok(()),
             }
         }
+        if std::mem::take(&mut self.has_timed_out) {
+            for stream in self.stalled_streams().collect::<Vec<_>>() {
+                self.abort(stream, error::TIMED_OUT, events);
+            }
+        }
         let initial_event_count = events.len();
         loop {
             let has_accepted = self.accept(context, events)?;
             self.receive_requests(context, events);
             let has_sent = self.send_replies(events);
             if has_sent || events.len() > initial_event_count {
-                self.last_progress_at = now;
+                self.stalled_since = None;
             }
             if !has_sent && !has_accepted {
+                let is_stalled = self.stalled_streams().next().is_some();
+                self.stalled_since = is_stalled.then(|| self.stalled_since.unwrap_or(now));
                 return Ok(());
             }
         }

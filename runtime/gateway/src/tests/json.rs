@@ -206,7 +206,7 @@ fn requests_have_limits_in_size_and_time() {
     assert_eq!(deadline(&client), None, "no timeout while the request is being served");
     let mut client = JsonClient::new();
     client.call("/v3/kv/put", &json!({"key": "YQ=="}));
-    assert_eq!(deadline(&client), Some(Span::secs(60)));
+    assert_eq!(deadline(&client), None);
     client.world.wait(Span::secs(1));
     client.send("P");
     assert_eq!(deadline(&client), Some(Span::secs(10)));

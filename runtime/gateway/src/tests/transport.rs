@@ -187,29 +187,32 @@ fn a_snapshot_call_times_out_only_if_the_member_makes_no_progress() {
 }
 
 #[test]
-fn idle_connection_times_out() {
+fn only_a_stalled_stream_times_out() {
     let mut world = World::new();
-    let idle_deadline = |world: &World| world.gateway.deadline_of(CONNECTION);
+    let deadline = |world: &World| world.gateway.deadline_of(CONNECTION);
     world.put("a", "1");
-    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "the timeout runs while no call is open");
+    assert_eq!(deadline(&world), None, "a connection may be idle");
     let mut watch = world.open("/etcdserverpb.Watch/Watch", &[]);
+    let mut refreshes = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
+    world.run();
+    assert_eq!(deadline(&world), None, "a stream may be silent");
+    world.wait(Span::secs(600));
+    let stall = |world: &mut World| {
+        world.run();
+        assert_eq!(deadline(world), Some(world.now + Span::secs(300)));
+        assert!(!world.gateway.abort_stalled(world.now, CONNECTION));
+        world.wait(Span::secs(300));
+        assert!(world.gateway.abort_stalled(world.now, CONNECTION));
+        world.run();
+        assert_eq!(deadline(world), None);
+    };
+    refreshes.send_bytes(vec![0, 0, 0, 0, 9, 1]);
+    stall(&mut world);
+    let _without_request = world.open("/etcdserverpb.KV/Range", &[]);
+    stall(&mut world);
     let create = WatchCreateRequest { key: bytes("a"), ..Default::default() };
     watch.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     assert!(watch.next::<WatchResponse>(&mut world).unwrap().created);
-    assert_eq!(idle_deadline(&world), None, "an open watch prevents the timeout");
-    world.wait(Span::secs(600));
-    let mut incomplete_call = world.open("/etcdserverpb.KV/Range", &[]);
-    incomplete_call.send_bytes(vec![0, 0, 0, 0, 9, 1]);
-    world.run();
-    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "an incomplete request times out");
-    // The client gets `GOAWAY` before the connection is closed.
-    world.wait(Span::secs(300));
-    assert!(world.gateway.retire(world.now, CONNECTION));
-    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(10)));
-    assert!(!world.gateway.retire(world.now, CONNECTION));
-    world.gateway.turn(world.now, world.member());
-    const GOAWAY: u8 = 7;
-    assert_eq!(world.gateway.take_output(CONNECTION)[3], GOAWAY);
 }
 
 #[test]

@@ -20,7 +20,8 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     fixture.now = fixture.now + Span::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
     assert_eq!(fixture.connection_count(), 1, "only the idle keep-alive connection remains");
-    fixture.now = fixture.now + Span::secs(60);
+    assert_eq!(fixture.clients.deadline(), None, "it may stay for ever");
+    idle.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(fixture.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
     assert!(fixture.connection_count() == 0 && fixture.clients.deadline().is_none());
 }
