@@ -114,12 +114,15 @@ pub enum Delegate {
 /// What a follower does with commands and leader reads from its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Participant {
-    /// The follower refers the client to the leader.
-    #[default]
+    /// The follower refuses the request, and names the leader. Clients must be able to reach every member.
     Redirect,
     /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it asks
     /// the leader for a read index, and replies once it has executed the log up to that index.
     Forward,
+    /// Like `Forward`, but the follower also names the leader to a client that keeps sending such requests. The client
+    /// moves there if it can.
+    #[default]
+    Refer,
 }
 
 impl fmt::Display for Delegate {
@@ -152,6 +155,7 @@ impl fmt::Display for Participant {
         f.write_str(match self {
             Participant::Redirect => "redirect",
             Participant::Forward => "forward",
+            Participant::Refer => "refer",
         })
     }
 }
@@ -163,7 +167,8 @@ impl FromStr for Participant {
         match text {
             "redirect" => Ok(Participant::Redirect),
             "forward" => Ok(Participant::Forward),
-            _ => Err(format!("must be redirect or forward, not {text}")),
+            "refer" => Ok(Participant::Refer),
+            _ => Err(format!("must be refer, forward or redirect, not {text}")),
         }
     }
 }
@@ -179,7 +184,7 @@ impl Default for Options {
             explicit_commit: true,
             thrifty: false,
             delegate: Delegate::None,
-            participant: Participant::Redirect,
+            participant: Participant::Refer,
             participant_read: false,
             queue_max: 64 * 1024,
             slow_request: Span::millis(100),

@@ -125,6 +125,9 @@ impl Client {
                 self.handle_members(turn, (endpoint, connection), node, cluster, members);
             }
             ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn_addresses(turn, members),
+            ClientResponse::Welcome { tag: ANNOUNCEMENT, leader: Some(leader), .. } => {
+                self.handle_referral(turn, endpoint, leader)
+            }
             ClientResponse::Progress { request, is_pending } => {
                 self.handle_progress(turn, (endpoint, connection), request, is_pending);
             }
@@ -175,11 +178,16 @@ impl Client {
         if let Some(ClusterInfo { id, .. }) = cluster
             && self.cluster.chosen() == Some(id)
         {
+            let is_new = self.links.state(endpoint).is_pending();
             self.links.confirm(endpoint, connection, node);
+            self.links.detect_indirection(endpoint, node, &members);
             self.links.record_response(endpoint, turn.now);
             self.links.take_members_request(endpoint);
             self.cluster.take_chosen_address();
             turn.note(ClientNote::Identified { endpoint, node });
+            if is_new {
+                self.consider_endpoint(turn, endpoint, node);
+            }
             self.learn_addresses(turn, members);
             return;
         }
@@ -429,6 +437,7 @@ impl Client {
         if self.links.current() != endpoint {
             return;
         }
+        self.links.record_failure(endpoint, turn.now);
         if let Some(connection) = self.links.begin_members_request(endpoint, leader, turn.now) {
             turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(connection.0, Body::Members) });
         }
@@ -455,10 +464,13 @@ impl Client {
             let wait = self.backoff(failures);
             self.links.connect_not_before(turn.now + wait);
             self.switch_endpoint(turn, endpoint, None);
-            if let Some(chosen_address) = self.cluster.take_chosen_address() {
-                self.links.switch_to(&chosen_address);
-                self.links.connect_not_before(turn.now);
-            }
+        }
+        if let Some(chosen_address) = self.cluster.take_chosen_address() {
+            self.links.switch_to(&chosen_address);
+            self.links.connect_not_before(turn.now);
+        } else if self.cluster.has_unasked_endpoints() && self.options.race_after != Span::FOREVER {
+            // A backoff protects endpoints from repeated attempts, and the next one has had none.
+            self.links.connect_not_before(turn.now);
         }
     }
 
@@ -561,7 +573,7 @@ impl Client {
 
     /// Closes connections that were made to the leader's reported address but reached another member. The leader may
     /// have taken over that address since, and only a new connection would reach the leader. A watch could otherwise
-    /// keep the old connection open forever.
+    /// keep the old connection open forever. The same goes for a connection through a balancer to a failing member.
     pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.take_misleading() {
             turn.out.push(ClientOutput::Disconnect { endpoint });

@@ -284,6 +284,10 @@ pub struct ClientOptions {
     /// node reports progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this
     /// value.
     pub try_timeout: Span,
+    /// How long the client waits for a connection before it tries the other endpoints as well, and takes the first that
+    /// answers. Once connected, a member gets five times as long to identify itself. With [`Span::FOREVER`], the client
+    /// tries one endpoint at a time, and backs off after each failure.
+    pub race_after: Span,
     /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
     /// being elected.
     pub backoff_min: Span,
@@ -316,6 +320,7 @@ impl Default for ClientOptions {
     fn default() -> Self {
         Self {
             try_timeout: Span::secs(1),
+            race_after: Span::millis(50),
             backoff_min: Span::millis(10),
             backoff_max: Span::millis(500),
             in_flight_max: 64,
@@ -339,6 +344,7 @@ impl ClientOptions {
     pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
             ("try_timeout", self.try_timeout > Span::ZERO, "must be longer than zero"),
+            ("race_after", self.race_after > Span::ZERO, "must be longer than zero"),
             ("backoff_min", self.backoff_min > Span::ZERO, "must be longer than zero"),
             ("backoff_max", self.backoff_max >= self.backoff_min, "must be at least backoff_min"),
             ("in_flight_max", (1..=IN_FLIGHT_LIMIT).contains(&self.in_flight_max), "must be from 1 to 64"),

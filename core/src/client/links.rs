@@ -6,7 +6,7 @@ use crate::{
     quorum::MEMBERS_MAX,
     time::{Span, Time},
 };
-use alloc::{string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 /// The longest timeout of an attempt, as a multiple of `try_timeout`.
 const TIMEOUT_FACTOR_MAX: u64 = 8;
@@ -67,8 +67,13 @@ struct Link {
     node: Option<NodeId>,
     /// The member that has this address according to the latest report. A different member may have answered there.
     reported_node: Option<NodeId>,
-    /// Whether this is the leader's only known address, but the open connection to it leads to another member.
+    /// Whether a new connection to this address might lead to a better member than the open one does.
     is_misleading: bool,
+    /// Whether the address is not that of the connected member alone, so that it may belong to a balancer.
+    is_indirect: bool,
+    /// When the connected member first failed a request after its last success.
+    failing_since: Option<Time>,
+    wanted: Option<Wanted>,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
@@ -100,6 +105,22 @@ pub(super) enum LinkState {
     },
 }
 
+impl LinkState {
+    /// Whether the connection is being set up.
+    pub fn is_pending(self) -> bool {
+        matches!(self, LinkState::Connecting { .. } | LinkState::Handshaking { .. })
+    }
+}
+
+/// Why a pending connection replaces the current one when it is up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wanted {
+    /// It has lost a race, but its member may work while the winner does not.
+    UntilSuccess,
+    /// It may lead to this member, which is the leader.
+    IfItIs(NodeId),
+}
+
 /// The result of learning a member's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LearnResult {
@@ -122,6 +143,9 @@ impl Link {
             node,
             reported_node: learned_node,
             is_misleading: false,
+            is_indirect: false,
+            failing_since: None,
+            wanted: None,
             is_unreachable: false,
             members_requested_at: None,
             requested_at: None,
@@ -162,7 +186,58 @@ impl Links {
     }
 
     pub fn set_state(&mut self, endpoint: EndpointId, state: LinkState) {
-        self.links[endpoint.0].state = state;
+        let link = &mut self.links[endpoint.0];
+        (link.state, link.wanted, link.failing_since) = (state, None, None);
+    }
+
+    pub fn want(&mut self, endpoint: EndpointId, wanted: Wanted) {
+        self.links[endpoint.0].wanted = Some(wanted);
+    }
+
+    pub fn take_wanted(&mut self, endpoint: EndpointId) -> Option<Wanted> {
+        self.links[endpoint.0].wanted.take()
+    }
+
+    /// Whether the connection is being set up, and may become the current one.
+    pub fn is_awaited(&self, endpoint: EndpointId) -> bool {
+        let link = &self.links[endpoint.0];
+        link.state.is_pending() && (link.wanted.is_some() || self.current_connection().is_none())
+    }
+
+    /// Makes `endpoint` the current one, without a move in the ring.
+    pub fn overtake(&mut self, endpoint: EndpointId) {
+        if self.state(self.current).is_pending() {
+            self.want(self.current, Wanted::UntilSuccess);
+        }
+        self.current = endpoint;
+    }
+
+    /// The endpoints of the ring that have no connection.
+    pub fn unconnected(&self) -> Vec<EndpointId> {
+        let ring = (0..self.links.len()).filter(|position| !self.is_skipped(*position)).map(EndpointId);
+        ring.filter(|endpoint| self.state(*endpoint) == LinkState::Down).collect()
+    }
+
+    /// The endpoints, other than the current one, at which `node` might answer.
+    pub fn candidates_for(&self, node: NodeId) -> Vec<EndpointId> {
+        let is_candidate = |link: &Link| match link.state {
+            LinkState::Up { .. } => link.node == Some(node),
+            _ => link.node.is_none_or(|known| known == node) || link.reported_node == Some(node),
+        };
+        let others = (0..self.links.len()).map(EndpointId).filter(|endpoint| *endpoint != self.current);
+        others.filter(|endpoint| is_candidate(&self.links[endpoint.0])).collect()
+    }
+
+    /// Compares the address at which `node` has answered with the addresses that it reports.
+    pub fn detect_indirection(&mut self, endpoint: EndpointId, node: NodeId, members: &BTreeMap<NodeId, String>) {
+        let link = &mut self.links[endpoint.0];
+        link.is_indirect = members.iter().any(|(id, address)| (*id == node) != (*address == link.address));
+    }
+
+    /// Records that the member has failed a request. Behind a balancer, only a new connection leads to another member.
+    pub fn record_failure(&mut self, endpoint: EndpointId, now: Time) {
+        let link = &mut self.links[endpoint.0];
+        link.is_misleading |= link.is_indirect && now.since(*link.failing_since.get_or_insert(now)) >= self.try_timeout;
     }
 
     /// The current connection, if it is up.
@@ -180,12 +255,18 @@ impl Links {
 
     /// The next time at which to connect, to abandon a connection attempt, or to close a silent connection.
     pub fn deadline(&self, needs_connection: bool) -> Option<Time> {
-        let current = match self.state(self.current) {
-            LinkState::Down => needs_connection.then_some(self.connect_at),
+        let connect_at = (needs_connection && self.state(self.current) == LinkState::Down).then_some(self.connect_at);
+        let deadline = |link: &Link| match link.state {
             LinkState::Connecting { until } => Some(until),
-            LinkState::Handshaking { .. } | LinkState::Up { .. } => None,
+            _ => link.response_deadline(),
         };
-        [current, self.links.iter().filter_map(Link::response_deadline).min()].into_iter().flatten().min()
+        Time::earlier(connect_at, self.links.iter().filter_map(deadline).min())
+    }
+
+    /// Finds a connection attempt that takes too long.
+    pub fn find_overdue(&self, now: Time) -> Option<EndpointId> {
+        let is_overdue = |link: &Link| matches!(link.state, LinkState::Connecting { until } if now >= until);
+        self.links.iter().position(is_overdue).map(EndpointId)
     }
 
     /// Finds a connection that has waited for an answer for longer than its timeout.
@@ -193,8 +274,7 @@ impl Links {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// Finds an endpoint that has the leader's reported address but is connected to another member, and clears the
-    /// endpoint's `is_misleading` flag. The caller must reconnect, because the leader may have taken over that address.
+    /// Finds a connection that should be replaced by a new one, and clears the endpoint's `is_misleading` flag.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
         let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
         self.links.iter_mut().position(is_misleading).map(EndpointId)
@@ -344,6 +424,8 @@ impl Links {
     /// timeout.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Span>) {
         self.redirects = 0;
+        self.links.iter_mut().for_each(|link| _ = link.wanted.take_if(|wanted| *wanted == Wanted::UntilSuccess));
+        self.links[endpoint.0].failing_since = None;
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
             *timeout = Span(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);

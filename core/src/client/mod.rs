@@ -77,13 +77,15 @@
 //! # What the client deliberately does not do
 //! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
 //! - No retry under a new session after an attempt was lost. Only the caller knows whether that is acceptable.
-//! - No connection to any endpoint but the current one, except to receive answers that are still expected elsewhere.
+//! - No request to any endpoint but the current one. Other connections receive answers that are still expected, or
+//!   [look for a better endpoint](reach).
 
 mod answers;
 mod cluster;
 mod interface;
 mod links;
 mod operations;
+mod reach;
 mod retry_budget;
 mod sending;
 mod session;
@@ -113,6 +115,7 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
+use reach::Race;
 use retry_budget::RetryBudget;
 use session::Session;
 use watches::Watches;
@@ -127,6 +130,7 @@ pub struct Client {
     options: ClientOptions,
     cluster: ClusterChoice,
     links: Links,
+    race: Option<Race>,
     operations: Operations,
     watches: Watches,
     session: Option<Session>,
@@ -188,6 +192,7 @@ impl Client {
         Self {
             cluster: ClusterChoice::new(&addresses),
             links: Links::new(addresses, first, options.try_timeout, now),
+            race: None,
             operations: Operations::default(),
             watches: Watches::default(),
             session: None,
@@ -235,6 +240,7 @@ impl Client {
         self.update_session(turn);
         self.update_close(turn);
         self.update_links(turn);
+        self.update_race(turn);
         self.update_watches(turn);
         self.send_ready(turn);
         self.drop_unused_links(turn);
@@ -258,6 +264,7 @@ impl Client {
             Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
         });
         let link_due = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
+        let link_due = Time::earlier(link_due, self.race_deadline());
         let request_due = Time::earlier(self.operations.next_due(), self.watches.deadline());
         Time::earlier(request_due, Time::earlier(session_due, link_due))
     }

@@ -90,18 +90,14 @@ impl Client {
     /// Abandons a connection attempt that takes too long. Connects to the current endpoint if an operation or a watch
     /// needs a connection.
     pub(super) fn update_links(&mut self, turn: &mut Turn) {
-        let endpoint = self.links.current();
-        if let LinkState::Connecting { until } = self.links.state(endpoint)
-            && turn.now >= until
-        {
+        while let Some(endpoint) = self.links.find_overdue(turn.now) {
             self.links.grow_timeout(endpoint);
             turn.out.push(ClientOutput::Disconnect { endpoint });
             self.lose_link(turn, endpoint);
         }
         let endpoint = self.links.current();
         if (!self.operations.is_empty() || self.watches.needs_connection()) && self.links.may_connect(turn.now) {
-            self.links.set_state(endpoint, LinkState::Connecting { until: turn.now + self.links.timeout(endpoint) });
-            turn.out.push(ClientOutput::Connect { endpoint });
+            self.connect(turn, endpoint);
         }
     }
 
@@ -203,11 +199,14 @@ impl Client {
         self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..attempt }));
     }
 
-    /// Closes connections on which no answer is expected, except the one to the current endpoint.
+    /// Closes connections on which no answer is expected, except the current one and those that may replace it.
     pub(super) fn drop_unused_links(&mut self, turn: &mut Turn) {
         let current = self.links.current();
         let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);
-        while let Some(endpoint) = self.links.find_alive(|endpoint| endpoint != current && !is_used(endpoint)) {
+        while let Some(endpoint) = self
+            .links
+            .find_alive(|endpoint| endpoint != current && !self.links.is_awaited(endpoint) && !is_used(endpoint))
+        {
             self.links.set_state(endpoint, LinkState::Down);
             turn.out.push(ClientOutput::Disconnect { endpoint });
         }

@@ -213,7 +213,7 @@ impl ClientRequest {
 /// A response from a node to a client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ClientResponse<P = Bytes> {
-    /// The response to `Hello`.
+    /// The response to `Hello`, or an announcement: the node forwards this connection's requests to `leader`.
     Welcome {
         /// From the request.
         tag: u64,
@@ -339,8 +339,10 @@ impl ClientResponse {
 impl<P> ClientResponse<P> {
     /// Whether the node has sent this response unsolicited, for all clients on the connection.
     pub fn is_announcement(&self) -> bool {
-        matches!(self, ClientResponse::Members { .. } | ClientResponse::Progress { .. })
-            && self.key() == RequestKey::Tag(ANNOUNCEMENT)
+        matches!(
+            self,
+            ClientResponse::Welcome { .. } | ClientResponse::Members { .. } | ClientResponse::Progress { .. }
+        ) && self.key() == RequestKey::Tag(ANNOUNCEMENT)
     }
 
     /// The request that this answers.

@@ -364,8 +364,8 @@ impl PeerMessage {
 }
 
 impl<P> PeerMessage<P> {
-    /// Whether the message is about committed entries only, so that learners (members without a vote) may send and
-    /// receive it.
+    /// Whether the message is about committed entries or the requests of clients only, so that learners (members
+    /// without a vote) may send and receive it.
     pub fn is_allowed_for_learners(&self) -> bool {
         matches!(
             self,
@@ -377,6 +377,10 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Launched(_)
                 | PeerMessage::Standing(_)
+                | PeerMessage::Forward { .. }
+                | PeerMessage::Forwarded { .. }
+                | PeerMessage::ReadIndexAsk { .. }
+                | PeerMessage::ReadIndex { .. }
                 | PeerMessage::Probe(_)
                 | PeerMessage::ProbeAck(_)
         )

@@ -3,24 +3,39 @@
 //! A client asks for the addresses when it connects. While it stays connected to one member, all other members may
 //! move or be replaced. Without these *announcements*, the client would know no valid address when its own member
 //! fails.
+//!
+//! A *referral* is the announcement of the leader to a client whose requests this member forwards. It is only a hint:
+//! the member goes on forwarding, because the client may have no way to the leader.
 
 use super::Node;
 use crate::{
     ids::{ConnectionId, Epoch, NodeId, NodeSet},
     interface::Output,
     message::{ANNOUNCEMENT, ClientResponse, ClusterInfo},
+    options::Participant,
     service::Service,
+    time::{Span, Time},
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+
+/// A client is referred after this many forwarded requests. For fewer, a new connection costs more than it saves.
+const REFERRAL_REQUESTS: u32 = 4;
+/// The pause between two referrals of a client to one leader doubles from the first value to the second.
+const REFERRAL_PAUSES: (Span, Span) = (Span::secs(1), Span::secs(60));
+
+/// When a connection gets its next referral.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subscriber {
+    leader: Option<NodeId>,
+    forwarded: u32,
+    pause: Span,
+    not_before: Time,
+}
 
 /// The connections to notify of a change, and the last known addresses, which are kept to detect a change.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcements {
-    pub(super) subscribers: BTreeSet<ConnectionId>,
+    pub(super) subscribers: BTreeMap<ConnectionId, Subscriber>,
     /// The epoch and the members that `addresses` come from; `None` before the first step.
     source: Option<(Epoch, NodeSet)>,
     addresses: BTreeMap<NodeId, String>,
@@ -31,9 +46,31 @@ impl<S: Service> Node<S> {
     /// tag [`ANNOUNCEMENT`]. A request that itself uses this tag is answered once and does not subscribe.
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
         if tag != ANNOUNCEMENT {
-            self.announcements.subscribers.insert(connection);
+            self.announcements.subscribers.insert(connection, Subscriber::default());
         }
         self.members_response(tag)
+    }
+
+    #[inline]
+    pub(super) fn refers_clients(&self) -> bool {
+        self.replica.leader().is_some_and(|leader| leader != self.config.node)
+            && self.config.options.participant == Participant::Refer
+    }
+
+    /// Counts a request that needs the leader, and sends a referral if one is due.
+    pub(super) fn count_forwarded(&mut self, out: &mut Vec<Output>, connection: ConnectionId) {
+        let Some(subscriber) = self.announcements.subscribers.get_mut(&connection) else { return };
+        let leader = self.replica.leader();
+        if subscriber.leader != leader {
+            *subscriber = Subscriber { leader, ..Subscriber::default() };
+        }
+        subscriber.forwarded = subscriber.forwarded.saturating_add(1);
+        if subscriber.forwarded >= REFERRAL_REQUESTS && self.now >= subscriber.not_before {
+            subscriber.pause = subscriber.pause.times(2).clamp(REFERRAL_PAUSES.0, REFERRAL_PAUSES.1);
+            subscriber.not_before = self.now + subscriber.pause;
+            let response = ClientResponse::Welcome { tag: ANNOUNCEMENT, node: self.config.node, leader };
+            out.push(Output::Reply { connection, response });
+        }
     }
 
     fn members_response(&self, tag: u64) -> ClientResponse {
@@ -59,7 +96,7 @@ impl<S: Service> Node<S> {
         if addresses != self.announcements.addresses {
             self.announcements.addresses = addresses;
             let response = self.members_response(ANNOUNCEMENT);
-            let subscribers = self.announcements.subscribers.iter();
+            let subscribers = self.announcements.subscribers.keys();
             out.extend(subscribers.map(|&connection| Output::Reply { connection, response: response.clone() }));
         }
     }

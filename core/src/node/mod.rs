@@ -543,7 +543,7 @@ impl<S: Service> Node<S> {
             .chain(self.ready_reads.connections())
             .chain(self.watches.connections())
             .chain(self.block_requests.iter().map(|request| request.connection))
-            .chain(self.announcements.subscribers.iter().copied());
+            .chain(self.announcements.subscribers.keys().copied());
         let is_open = referenced.all(|connection| self.connections.contains(&connection));
         audit::require(is_open, "a closed connection still occupies memory")?;
         audit::compare("applied index", self.applied, self.machine.applied())?;

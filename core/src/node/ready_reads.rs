@@ -164,20 +164,32 @@ fn memory_bytes(read: &Read) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::reads::Purpose;
     use crate::time::Time;
     use alloc::{vec, vec::Vec};
 
     fn read(connection: u64, tag: u64, bytes: usize) -> Read {
         let payload = Bytes::from(vec![0; bytes]);
-        Read { connection: ConnectionId(connection), tag, caller: Default::default(), payload, at: Time::ZERO }
+        Read {
+            connection: ConnectionId(connection),
+            purpose: Purpose::Query(tag),
+            caller: Default::default(),
+            payload,
+            at: Time::ZERO,
+        }
     }
 
     fn options(reads_max: usize) -> Options {
         Options { reads_max, ..Options::default() }
     }
 
+    fn tag_of(read: &Read) -> u64 {
+        let Purpose::Query(tag) = read.purpose else { panic!("{read:?}") };
+        tag
+    }
+
     fn drain_tags(ready: &mut ReadyReads) -> Vec<u64> {
-        core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).map(|read| read.unwrap().tag).collect()
+        core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).map(|read| tag_of(&read.unwrap())).collect()
     }
 
     #[test]
@@ -194,7 +206,7 @@ mod tests {
         slow.iter().for_each(|slow| ready.set_flow(*slow, true));
         ready.push(read(0, 9, 10), &options(9)).unwrap();
         ready.push(read(1, 10, 10), &options(9)).unwrap();
-        assert_eq!(ready.next_slow().map(|read| read.tag), Some(1));
+        assert_eq!(ready.next_slow().map(|read| tag_of(&read)), Some(1));
         ready.set_flow(slow[1], false);
         assert_eq!(drain_tags(&mut ready), [9, 4, 7, 10]);
         ready.set_flow(slow[1], true);

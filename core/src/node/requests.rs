@@ -3,7 +3,7 @@
 use super::{Node, Phase, ready_reads::RefusedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
-    caller::Caller,
+    caller::{Caller, CallerRef},
     histogram::Latencies,
     ids::ConnectionId,
     interface::{Note, Output},
@@ -12,7 +12,7 @@ use crate::{
     replica::{
         Replica,
         admission::{Request, Waiter},
-        reads::Read,
+        reads::{Purpose, Read},
         turn::Turn,
     },
     rights::{Action, Denial, Need, Right, USE_OF_SESSION},
@@ -60,7 +60,7 @@ impl<S: Service> Node<S> {
             }
             Body::Close { session } => self.submit(out, session_request(waiter, caller, Command::Close { session })),
             Body::Read { mode, payload } => {
-                self.read(out, mode, Read { connection, tag, caller, payload, at: self.now })
+                self.read(out, mode, Read { connection, purpose: Purpose::Query(tag), caller, payload, at: self.now })
             }
             Body::Hello => {
                 Ok(Some(ClientResponse::Welcome { tag, node: self.config.node, leader: self.replica.leader() }))
@@ -152,36 +152,41 @@ impl<S: Service> Node<S> {
             return Err(Refusal::NotReady);
         }
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
-        // Keep unauthenticated requests out of the log. Only the leader denies them: a follower's state may be stale.
+        // Keep unauthenticated requests out of the log. Only the leader denies them at once.
         if let Err(denial) = service.identify(caller) {
             if self.replica.role() == Role::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
                 return Err(report_denial(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
             } else if request.waiter.can_change_member() {
-                return Err(Refusal::NotLeader { leader: self.replica.leader() });
+                return self.recheck_later(out, request);
             }
-            // The client cannot follow a redirect, so this follower forwards the request, but at a limited rate. The
+            // A request of the gateway is forwarded, but at a limited rate. The
             // limit is needed because the gateway lets some unknown users through: if an HTTP request has no body, the
             // gateway does not check the user that the client's certificate names.
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
-        if let Command::Request { payload, .. } = &request.command {
-            let checked = self.machine.check(Access::Write, payload);
-            let checked = checked.and_then(|()| Ok(service.check_quota(caller, payload)?));
-            checked.map_err(|refusal| self.refuse_write(&request, refusal))?;
+        if let Command::Request { payload, .. } = &request.command
+            && let Err(refusal) = self.check_write(caller, payload)
+        {
+            return self.refuse_write(out, request, refusal);
+        }
+        if let Waiter::Client { connection, .. } = request.waiter
+            && self.refers_clients()
+        {
+            self.count_forwarded(out, connection);
         }
         self.with_turn(out, |replica, turn| replica.submit(turn, request));
         Ok(None)
     }
 
     /// The refusal of a write that has failed a check. Alarms and the quota are checked against this member's state,
-    /// which may be stale. So a follower redirects the client if it would do so for any other write.
+    /// which may be stale at a follower.
     #[cold]
-    fn refuse_write(&mut self, request: &Request, refusal: Refusal) -> Refusal {
+    fn refuse_write(&mut self, out: &mut Vec<Output>, request: Request, refusal: Refusal) -> RequestOutcome {
         let may_be_stale = matches!(refusal, Refusal::Alarm(_) | Refusal::Full { .. });
-        let Waiter::Client { connection, .. } = request.waiter else { return refusal };
-        if may_be_stale && self.replica.role() != Role::Leader && !self.replica.forwards_for(connection) {
-            return Refusal::NotLeader { leader: self.replica.leader() };
+        let Waiter::Client { connection, .. } = request.waiter else { return Err(refusal) };
+        if may_be_stale && self.replica.role() != Role::Leader && !connection.is_local() {
+            return self.recheck_later(out, request);
         }
         // The gateway follows such a refusal with a read and a retry. Only the read counts against the user's limit.
         let caller = request.caller.borrowed();
@@ -191,7 +196,46 @@ impl<S: Service> Node<S> {
         {
             self.rate_limits.refund(caller.tenant(), limit);
         }
-        refusal
+        Err(refusal)
+    }
+
+    /// Postpones the refusal of a command: see [`Purpose::Recheck`]. Without forwarding, the client is redirected.
+    #[cold]
+    fn recheck_later(
+        &mut self,
+        out: &mut Vec<Output>,
+        Request { waiter, caller, command, .. }: Request,
+    ) -> RequestOutcome {
+        match waiter {
+            Waiter::Client { connection, request, at } if self.replica.forwards_for(connection) => {
+                // A caller without a login must not occupy memory.
+                let is_known = self.machine.service().identify(caller.borrowed()).is_ok();
+                let payload = command.payload().filter(|_| is_known).unwrap_or_default();
+                let read = Read { connection, purpose: Purpose::Recheck(request), caller, payload, at };
+                self.with_turn(out, |replica, turn| replica.read(turn, read));
+                Ok(None)
+            }
+            _ => Err(Refusal::NotLeader { leader: self.replica.leader() }),
+        }
+    }
+
+    /// Refuses a command for the reason that the current state gives. If there is none, the client is told to retry.
+    #[cold]
+    fn recheck(&self, out: &mut Vec<Output>, read: &Read) {
+        let (service, caller) = (self.machine.service(), read.caller.borrowed());
+        let refusal = match service.identify(caller) {
+            Err(denial) => report_denial(out, &read.caller, denial, USE_OF_SESSION),
+            Ok(_) if read.payload.is_empty() => Refusal::NotReady,
+            Ok(_) => self.check_write(caller, &read.payload).err().unwrap_or(Refusal::NotReady),
+        };
+        let response = ClientResponse::Refused { request: read.key(), refusal };
+        out.push(Output::Reply { connection: read.connection, response });
+    }
+
+    #[inline]
+    fn check_write(&self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
+        self.machine.check(Access::Write, payload)?;
+        Ok(self.machine.service().check_quota(caller, payload)?)
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
@@ -206,6 +250,9 @@ impl<S: Service> Node<S> {
             return Err(Refusal::NotReady);
         }
         self.machine.check(Access::Read, &read.payload)?;
+        if mode == ReadMode::Leader && self.refers_clients() {
+            self.count_forwarded(out, read.connection);
+        }
         match mode {
             ReadMode::Leader => self.with_turn(out, |replica, turn| replica.read(turn, read)),
             ReadMode::Participant => self.with_turn(out, |replica, turn| replica.participant_read(turn, read)),
@@ -313,6 +360,7 @@ impl<S: Service> Node<S> {
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
             bytes += ANSWER_BYTES_MIN;
             match read {
+                Ok(read @ Read { purpose: Purpose::Recheck(_), .. }) => self.recheck(out, &read),
                 // Each key that the read may visit counts as one more byte: a visit costs at least as much as a byte.
                 Ok(read) => {
                     let work = self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload);
@@ -328,7 +376,11 @@ impl<S: Service> Node<S> {
     }
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
-    fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
+    fn answer_read(&mut self, out: &mut Vec<Output>, read: &Read) -> usize {
+        let Read { connection, purpose: Purpose::Query(tag), caller, payload, at } = read else {
+            self.recheck(out, read);
+            return 0;
+        };
         let (service, action) = (self.machine.service(), Action::Request(payload));
         if let Err(denial) = service.authorize(caller.borrowed(), action) {
             send_denial(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
@@ -371,7 +423,7 @@ fn send_denial(
 
 fn refuse_read(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
     out.extend(limit.map(|limit| Output::Note(Note::LimitReached(limit))));
-    let (request, refusal) = (RequestKey::Tag(read.tag), Refusal::OVERLOADED);
+    let (request, refusal) = (read.key(), Refusal::OVERLOADED);
     out.push(Output::Reply { connection: read.connection, response: ClientResponse::Refused { request, refusal } });
 }
 

@@ -60,6 +60,7 @@ impl Replica {
                 self.queue_change(turn, &change, force).map_err(Refusal::NoChange)
             }
             None => Err(self.not_leader()),
+            Some(_) if !self.links.votes() => Err(self.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.incarnation, self.forwards.next_number());
@@ -78,7 +79,7 @@ impl Replica {
             // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
             // ascending order. Both kinds therefore share the entry whose key has `true`.
             Role::Leader(leader) if leader.view == view => {
-                leader.last_forward_nonces.entry((from, true)).or_insert((Incarnation(0), 0))
+                leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
             }
             _ => return turn.ignore(Ignored::OldView),
         };

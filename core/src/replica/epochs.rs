@@ -154,6 +154,10 @@ impl Replica {
         self.links.votes() && !self.epochs.is_entering && !self.epoch_is_over()
     }
 
+    pub(super) fn is_between_epochs(&self) -> bool {
+        self.epochs.is_entering || self.epoch_is_over()
+    }
+
     /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
     /// fetched first, because the voters of this epoch cannot decide them.
     pub(super) fn may_campaign(&self) -> bool {
@@ -328,8 +332,7 @@ impl Replica {
             _ => return turn.ignore(Ignored::Unverified),
         };
         self.reset_election_timer(turn);
-        // Clients are referred to the sender.
-        self.followed_leader = Some(from);
+        self.follow_as_learner(turn, view);
         self.commits.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);
     }

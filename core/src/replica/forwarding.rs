@@ -1,6 +1,6 @@
 //! Command forwarding: a follower passes its clients' commands to the leader (`Forward`, `Forwarded`).
 //!
-//! With `participant = forward` a follower accepts commands too. Commands that arrive in one iteration of the driver's
+//! A follower or a learner accepts commands too. Commands that arrive in one iteration of the driver's
 //! loop go to the leader as one batch. The leader queues them among its own, and reports the index and position that
 //! each command got. The follower replies to the client once the follower itself has executed that batch.
 //!
@@ -34,6 +34,7 @@ use super::{
     Replica, Role,
     admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse, shed},
     changes::SentChange,
+    learners::as_learner,
     request_queue::{HasExecuted, omit_executed_payload},
     transfer::respond,
     turn::Turn,
@@ -41,7 +42,7 @@ use super::{
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Stamp},
-    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet},
+    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
     message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal},
     options::{Delegate, Options, Participant},
@@ -72,6 +73,8 @@ pub(super) struct Forwards {
     applied: Index,
     /// The configuration change that is waiting for the leader's answer. Only one is forwarded at a time.
     pub(super) change: Option<SentChange>,
+    /// At a learner, which promises no view: the view of the leader that it has last heard.
+    pub(super) observed_view: View,
 }
 
 #[derive(Clone, Debug)]
@@ -112,7 +115,16 @@ struct InFlight<'a> {
 impl Forwards {
     pub(super) fn new(options: &Options) -> Self {
         let (backlog, sent, proposed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
-        Self { backlog, counter: 0, sent, proposed, waiting: 0, applied: Index::ZERO, change: None }
+        Self {
+            backlog,
+            counter: 0,
+            sent,
+            proposed,
+            waiting: 0,
+            applied: Index::ZERO,
+            change: None,
+            observed_view: View::ZERO,
+        }
     }
 
     /// Raises the message counter to at least `number`.
@@ -222,13 +234,19 @@ impl Replica {
     /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
     /// applies to commands, and to reads that need the leader.
     pub(crate) fn forwards_for(&self, connection: ConnectionId) -> bool {
-        self.options.participant == Participant::Forward || connection.is_local()
+        self.options.participant != Participant::Redirect || connection.is_local()
+    }
+
+    /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
+    /// [`Participant::Refer`], the clients that are still here probably cannot.
+    fn redirects_while_lagging(&self) -> bool {
+        self.options.participant == Participant::Forward
     }
 
     /// The leader to forward commands and read index requests to, if this replica follows one.
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
-        let is_voter = self.is_running() && self.links.votes();
-        let leader = self.followed_leader.filter(|leader| *leader != self.me && is_voter);
+        let may_forward = self.is_running() && (self.links.votes() || self.forwards_as_learner());
+        let leader = self.followed_leader.filter(|leader| *leader != self.me && may_forward);
         // A pre-candidate keeps forwarding, because its leader may still be alive: a client's mere suggestion of an
         // election can start a pre-vote.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
@@ -247,6 +265,7 @@ impl Replica {
             self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
         if has_bulk_traffic
             && request.is_urgent
+            && self.redirects_while_lagging()
             && request.waiter.can_change_member()
             && lag > self.options.election_timeout
         {
@@ -301,8 +320,9 @@ impl Replica {
         }
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) = ((self.incarnation, number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let forward_options = Box::new(ForwardOptions { view: self.promised, is_urgent, timeouts });
+        let (nonce, batch) = ((self.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let view = if self.links.votes() { self.promised } else { self.forwards.observed_view };
+        let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
 
@@ -322,8 +342,10 @@ impl Replica {
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
         let (commit_index, lag_max) = (self.known_commit_index(), self.options.election_timeout);
+        let redirects = self.redirects_while_lagging();
         let should_redirect = |command: &InFlight| {
-            command.is_urgent
+            redirects
+                && command.is_urgent
                 && command.waiter.can_change_member()
                 && command.index.is_some_and(|index| index <= commit_index)
                 && now.since(command.since) > lag_max
@@ -353,8 +375,8 @@ impl Replica {
         outcome: ForwardOutcome,
     ) {
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
-        let forwards = &mut self.forwards;
-        let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == self.incarnation && sent.to == from);
+        let (incarnation, forwards) = (self.sender_incarnation(), &mut self.forwards);
+        let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
         let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
         let (first, count) = outcome.range();
         let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
@@ -440,7 +462,8 @@ impl Replica {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
             {
-                Some(leader.last_forward_nonces.entry((from, forward_options.is_urgent)).or_insert((Incarnation(0), 0)))
+                let sender = (from, as_learner(nonce.0), forward_options.is_urgent);
+                Some(leader.last_forward_nonces.entry(sender).or_insert((Incarnation(0), 0)))
             }
             _ => None,
         };

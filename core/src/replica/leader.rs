@@ -63,7 +63,8 @@ pub(super) struct Leader {
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
     /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
-    pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
+    /// Each process of a learner is tracked separately too: see [`super::learners::as_learner`].
+    pub(super) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
     pub(super) latency: PeerLatency,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.

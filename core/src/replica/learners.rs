@@ -6,6 +6,11 @@
 //! The reports also tell the leader which learners are up to date. A learner fetches only committed entries and
 //! snapshots, and both are valid in every epoch.
 //!
+//! # Clients
+//! A new disk [forwards](super::forwarding) commands and asks for [read indexes](super::read_index) as a follower does.
+//! Neither is a vote. But several disks may do so under one member id in one epoch, and each counts its incarnations
+//! from the start. So a learner mixes the nonce of its disk into the incarnation that identifies its requests.
+//!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
 //! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
@@ -24,10 +29,12 @@
 use super::{Replica, Role, turn::Turn};
 use crate::{
     configuration::Configuration,
-    ids::{Index, NodeId},
+    ids::{Incarnation, Index, NodeId, View},
     interface::{Fault, Ignored},
     membership::{Addresses, Roster, RosterDisk},
     message::{PeerMessage, PeerStatus},
+    options::Participant,
+    service::hash_words,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -36,7 +43,37 @@ use alloc::{boxed::Box, collections::BTreeMap};
 /// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
 const LAG_MEMORY_TIMEOUTS: u64 = 8;
 
+/// Set in the incarnation that identifies the requests of a learner.
+const LEARNER_BIT: u64 = 1 << 63;
+
+/// The incarnation in a request, if a learner has sent it. Unlike those of voters, these have no order.
+pub(super) fn as_learner(incarnation: Incarnation) -> Option<Incarnation> {
+    (incarnation.0 & LEARNER_BIT != 0).then_some(incarnation)
+}
+
 impl Replica {
+    pub(super) fn forwards_as_learner(&self) -> bool {
+        self.options.participant != Participant::Redirect && !self.epochs.is_removed
+    }
+
+    /// Identifies this process in the requests that it sends to the leader for its clients.
+    pub(super) fn sender_incarnation(&self) -> Incarnation {
+        if self.links.votes() {
+            return self.incarnation;
+        }
+        let disk = self.links.nonce().0;
+        Incarnation(hash_words([disk as u64, (disk >> 64) as u64, self.incarnation.0]) | LEARNER_BIT)
+    }
+
+    /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
+    pub(super) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
+        self.followed_leader = Some(view.node);
+        if core::mem::replace(&mut self.forwards.observed_view, view) != view {
+            self.forwards.refuse_all(turn, &self.options, self.followed_leader);
+            self.index_requests.refuse_all(turn, self.followed_leader);
+        }
+    }
+
     /// Reports this replica's status on all links at which one end has no vote.
     pub(super) fn report_status(&mut self, turn: &mut Turn) {
         let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };

@@ -1,7 +1,7 @@
 //! Read index at a follower: the follower serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
 //! `ReadIndex`).
 //!
-//! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
+//! Unless it redirects them, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
 //! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
 //! the log up to that index, and evaluates the reads on its own state. So a client that can reach only one member
 //! is served, and the leader sends an index instead of an evaluated answer.
@@ -153,7 +153,7 @@ impl Replica {
     }
 
     pub(super) fn wants_read_index(&self) -> bool {
-        self.index_requests.reads.wants_request() && self.may_vote()
+        self.index_requests.reads.wants_request() && !self.is_between_epochs()
     }
 
     /// Asks the leader for one read index for all reads that have arrived.
@@ -166,7 +166,7 @@ impl Replica {
         };
         if self.wants_read_index() {
             let number = self.index_requests.reads.ask(leader, turn.now);
-            turn.send(NodeSet::only(leader), PeerMessage::ReadIndexAsk { nonce: (self.incarnation, number) });
+            turn.send(NodeSet::only(leader), PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number) });
         }
     }
 
@@ -177,7 +177,7 @@ impl Replica {
         nonce: (Incarnation, u64),
         index: Option<Index>,
     ) {
-        let incarnation = self.incarnation;
+        let incarnation = self.sender_incarnation();
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
         if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
@@ -198,14 +198,14 @@ impl Replica {
     /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
     /// a long time.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
-        if self.may_vote() { now - self.options.election_timeout } else { Time::NEVER }
+        if self.is_between_epochs() { Time::NEVER } else { now - self.options.election_timeout }
     }
 
     /// Retries an unanswered request, and refuses reads that have timed out.
     pub(super) fn retry_read_index(&mut self, turn: &mut Turn) {
         self.give_up_read_index(turn, self.reads_late_before(turn.now));
         if let Some(InFlight { number, request: leader, .. }) = self.index_requests.reads.in_flight() {
-            let nonce = (self.incarnation, *number);
+            let nonce = (self.sender_incarnation(), *number);
             turn.send(NodeSet::only(*leader), PeerMessage::ReadIndexAsk { nonce });
         }
     }

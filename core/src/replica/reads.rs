@@ -49,8 +49,7 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     pub connection: ConnectionId,
-    /// The client's number for the request.
-    pub tag: u64,
+    pub purpose: Purpose,
     pub caller: Caller,
     /// The query, as the service encodes it.
     pub payload: Bytes,
@@ -58,7 +57,23 @@ pub struct Read {
     pub at: Time,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A query, with the client's number for it.
+    Query(u64),
+    /// A command that a follower would refuse. The follower's state may be stale, so it checks the command again when
+    /// it could answer a linearizable read. The payload is that of the command.
+    Recheck(RequestKey),
+}
+
 impl Read {
+    pub fn key(&self) -> RequestKey {
+        match self.purpose {
+            Purpose::Query(tag) => RequestKey::Tag(tag),
+            Purpose::Recheck(key) => key,
+        }
+    }
+
     pub fn tenant(&self) -> Tenant {
         self.caller.borrowed().tenant()
     }
@@ -131,7 +146,7 @@ impl Reads {
 }
 
 pub(super) fn refuse(turn: &mut Turn, read: &Read, refusal: Refusal) {
-    let response = ClientResponse::Refused { request: RequestKey::Tag(read.tag), refusal };
+    let response = ClientResponse::Refused { request: read.key(), refusal };
     turn.out.push(Output::Reply { connection: read.connection, response });
 }
 

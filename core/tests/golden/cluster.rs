@@ -68,6 +68,7 @@ fn default_options() -> Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
         slow_request: Span::ZERO,
         explicit_commit: false,
+        participant: iosdb_core::Participant::Redirect,
         ..Options::default()
     }
 }

@@ -224,7 +224,7 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
 fn follower_does_not_forward_unauthenticated_requests() {
     let mut world = World::new();
     world.cluster.run_for(Span::secs(1));
-    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::NotLeader { leader: Some(N0) }));
+    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
     assert_eq!(world.ask(N0, "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
 }
 

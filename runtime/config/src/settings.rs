@@ -161,9 +161,9 @@ settings! {
     /// Which members run phase 2 for this member while it leads.
     advanced delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
         => file.options.delegate;
-    /// What a follower does with writes and leader reads. Requests from inside its own process, such as those over
-    /// HTTP, are always forwarded.
-    advanced participant: parsed("\"redirect\" or \"forward\"") => file.options.participant;
+    /// What a follower does with the writes and leader reads of a native client. It forwards them and invites the
+    /// client to move to the leader, only forwards them, or refuses them. Requests over HTTP are always forwarded.
+    advanced participant: parsed("\"refer\", \"forward\" or \"redirect\"") => file.options.participant;
     /// Whether this member serves quorum reads, which involve no leader.
     advanced participant_read: boolean() => file.options.participant_read;
     /// The maximum number of requests in one batch.

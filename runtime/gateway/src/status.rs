@@ -26,7 +26,7 @@ impl MemberStatus {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
 
-    /// Whether the member is a learner. A learner forwards no requests to the leader.
+    /// Whether the member is a learner. As in etcd, a learner refuses calls that need the leader.
     pub(crate) fn is_learner(&self) -> bool {
         self.status.role == Role::Learner
     }

@@ -50,7 +50,12 @@ impl Cluster<'_> {
             // A client gives up one attempt of a request after one election timeout.
             let try_timeout = self.setup.options().election_timeout;
             // Clients never suggest an election, because the study measures the members' own failover time.
-            let options = ClientOptions { try_timeout, suggest_election_after: 0, ..ClientOptions::default() };
+            let options = ClientOptions {
+                try_timeout,
+                suggest_election_after: 0,
+                race_after: Span::FOREVER,
+                ..ClientOptions::default()
+            };
             let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id)]);
             let value = vec![b'x'; self.setup.conditions.payload];
             let key = [b'k', client_id];

@@ -224,6 +224,7 @@ impl Setup {
             addresses,
             // Only a mode whose clients wait at followers pays for announcements.
             explicit_commit: false,
+            participant: Participant::Redirect,
             ..Options::default()
         };
         (self.mode.set)(&mut options);

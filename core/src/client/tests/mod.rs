@@ -6,6 +6,7 @@ mod endpoints;
 mod hostile;
 mod outcomes;
 mod overload;
+mod reach;
 mod sessions;
 mod watches;
 
@@ -36,7 +37,13 @@ struct Harness {
 }
 
 fn options() -> ClientOptions {
-    ClientOptions { in_flight_max: 2, operations_max: 8, payload_max: 100, ..ClientOptions::default() }
+    ClientOptions {
+        in_flight_max: 2,
+        operations_max: 8,
+        payload_max: 100,
+        race_after: Span::FOREVER,
+        ..ClientOptions::default()
+    }
 }
 
 /// The addresses a0, a1, ... of the endpoints e0, e1, ...

@@ -134,7 +134,7 @@ kinds! {
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };
-    Participant { Redirect Forward };
+    Participant { Redirect Forward Refer };
     Seal { Lazy Eager };
 }
 

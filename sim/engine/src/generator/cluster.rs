@@ -70,6 +70,10 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log_uniform(1 << 12, 1 << 16);
     journal.seal = if draw.one_in(3) { Seal::Eager } else { Seal::Lazy };
     journal.seal_idle = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(20).0));
+    if options.participant == Participant::Redirect && !substream.one_in(3) {
+        options.participant = Participant::Refer;
+    }
+    cluster.quick_start = !substream.one_in(3);
     cluster
 }
 

@@ -57,6 +57,8 @@ pub(crate) enum Substream {
     Etcd = 64,
     /// Whether clients authenticate as users.
     Users,
+    /// Which addresses work for clients.
+    Reach,
 }
 
 /// Draws integers from one random sequence.

@@ -28,7 +28,7 @@ mod single_faults;
 mod spared_core;
 mod users;
 
-use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Scenario, Workload};
+use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Reach, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
@@ -40,7 +40,7 @@ use faults::{
 };
 use guided::guided;
 use handovers::handovers;
-use iosdb_core::Span;
+use iosdb_core::{Participant, Span};
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
@@ -103,6 +103,8 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
             // A run with users gets none either, because a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
+            // The times of failovers are those of clients that reach every member.
+            scenario.has_calm_stretch &= scenario.cluster.reach == Reach::All;
             scenario
         }
         Profile::Beyond => {
@@ -145,7 +147,18 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
         lowered_limits::lower_limits(&mut substream, &mut scenario);
     }
     users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
+    limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
     scenario
+}
+
+/// Puts the clients behind a balancer or a forwarded port. The member behind the port must get to hear the leader,
+/// which is certain only if all members heal.
+fn limit_reach(draw: &mut Draw, scenario: &mut Scenario) {
+    let heals_all = scenario.stable_members().len() == usize::from(scenario.cluster.nodes);
+    let cluster = &mut scenario.cluster;
+    if cluster.options.participant == Participant::Refer && cluster.quick_start && draw.coin() {
+        cluster.reach = if heals_all && draw.coin() { Reach::One } else { Reach::Balancer };
+    }
 }
 
 /// A scenario with limited resources: either a cluster built for overload throughout the run, or an ordinary swarm

@@ -75,7 +75,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         (scenario.workload.lockers, scenario.workload.lease) = (1, timeout.times(draw.range(8, 12)));
     }
     resources(draw, scale, &mut scenario);
-    if scenario.cluster.options.participant == Participant::Forward {
+    if scenario.cluster.options.participant != Participant::Redirect {
         // If a value is larger than a third of `capacity_bytes`, a leader has only one value in flight. The leader's
         // link then idles while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
         scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));

@@ -48,6 +48,8 @@ pub struct MemberModel {
     request_number: u64,
     /// The highest request number used by the member's earlier disks. Responses to their requests may still arrive.
     inherited_request_number: Option<u64>,
+    /// The values that stood for an incarnation in the requests of learners, and whether this disk has sent them.
+    aliases: BTreeMap<Incarnation, bool>,
     /// The last index covered by the cluster's initial state.
     base: Index,
     /// For each index above the base: the batch durably recorded as committed, and the event at which the record became
@@ -174,6 +176,7 @@ impl MemberModel {
             heartbeat_acks: BTreeMap::new(),
             request_number: 0,
             inherited_request_number: None,
+            aliases: BTreeMap::new(),
             base: Index::ZERO,
             committed: Vec::new(),
             volatile: Volatile::default(),
@@ -198,14 +201,22 @@ impl MemberModel {
             high_water_sent,
             heartbeat_acks,
             inherited_request_number,
+            aliases: self.aliases.keys().map(|alias| (*alias, false)).collect(),
             ..Self::new(node)
         }
     }
 
     /// Records the number of a request to a peer, and checks that it is above all numbers used with earlier disks. A
     /// response is matched to its request only by this number and an incarnation, and incarnations start over on each
-    /// new disk.
-    pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
+    /// new disk. A learner may repeat numbers, under a value that is too high to count starts and that no earlier disk
+    /// has used.
+    pub fn record_request_number(&mut self, (incarnation, number): (Incarnation, u64)) -> Result<(), Finding> {
+        if incarnation.0 > u64::from(u32::MAX) {
+            let is_own = *self.aliases.entry(incarnation).or_insert(true);
+            let reused =
+                || (Oracle::Epoch, format!("{} sends a request under the name of its earlier disk", self.node));
+            return is_own.then_some(()).ok_or_else(reused);
+        }
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
             None => Ok(()),

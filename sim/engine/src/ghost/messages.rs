@@ -94,12 +94,12 @@ impl Ghost {
             // The promise in these messages need not be durable: it only makes the receiver try a higher view.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { nonce, batch, .. } => {
-                self.check_batch_size(node, batch).and(self.check_request_number(node, nonce.1))
+                self.check_batch_size(node, batch).and(self.check_request_number(node, *nonce))
             }
             PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => {
-                self.check_request_number(node, nonce.1)
+                self.check_request_number(node, *nonce)
             }
-            PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce.1),
+            PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),
             PeerMessage::ChangeAnswer { nonce, .. } => self.check_change_answer(node, to, *nonce),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.check_snapshot_offer(node, seal),
@@ -152,9 +152,9 @@ impl Ghost {
         }
     }
 
-    fn check_request_number(&mut self, node: NodeId, number: u64) -> Result<(), Finding> {
+    fn check_request_number(&mut self, node: NodeId, nonce: (Incarnation, u64)) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
-        self.member(node).record_request_number(number)
+        self.member(node).record_request_number(nonce)
     }
 
     /// Checks a snapshot when a node offers it or sends a chunk of it.

@@ -2,7 +2,7 @@
 //! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
 //! the directive, and to suggest a correction for a misspelled key.
 
-use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
+use super::{ClaimKind, Cluster, Disk, Links, Processor, Reach, Workload};
 use crate::scenario::faults::Writes;
 use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span};
 
@@ -74,6 +74,16 @@ impl Value for bool {
     }
     fn write(&self) -> String {
         if *self { "on".into() } else { "off".into() }
+    }
+}
+
+impl Value for Reach {
+    fn read(text: &str) -> Result<Self, String> {
+        let found = [Reach::All, Reach::One, Reach::Balancer].into_iter().find(|reach| reach.write() == text);
+        found.ok_or_else(|| format!("\"{text}\" is not all, one or balancer"))
+    }
+    fn write(&self) -> String {
+        format!("{self:?}").to_lowercase()
     }
 }
 
@@ -204,6 +214,8 @@ record! { Cluster {
     "implicit_commit" => implicit_commit;
     "clients" => clients;
     "known_members" => known_members;
+    "reach" => reach;
+    "quick_start" => quick_start;
     "lease" => lease;
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;

@@ -171,6 +171,9 @@ pub struct Cluster {
     /// client knows only some members, those are chosen from the stable members (see [`Liveness::Core`]), because any
     /// other member can stay down permanently.
     pub known_members: u8,
+    pub reach: Reach,
+    /// Whether clients take the shortcuts of a real client: [`ClientOptions::race_after`].
+    pub quick_start: bool,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
     /// The deadline of an operation. After it, the client ends the operation with the outcome "not done" or "unknown".
@@ -185,11 +188,22 @@ pub struct Cluster {
     pub watch_credit: u32,
 }
 
+/// Which addresses work for native clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reach {
+    All,
+    /// Only a forwarded port, which leads to one member. At the members' own addresses nothing ever answers.
+    One,
+    /// Like `One`, but each connection leads to the next machine, whether that is a voter, a learner or down.
+    Balancer,
+}
+
 impl Cluster {
     pub fn client_options(&self) -> ClientOptions {
         ClientOptions {
             credentials: None,
             try_timeout: self.client_retry,
+            race_after: if self.quick_start { Span(self.client_retry.0.div_ceil(20)) } else { Span::FOREVER },
             suggest_election_after: self.suggest_election_after,
             in_flight_max: self.client_in_flight,
             operations_max: self.client_operations,
@@ -226,6 +240,7 @@ impl Default for Cluster {
                     ..JournalOptions::default()
                 },
                 explicit_commit: false,
+                participant: iosdb_core::Participant::Redirect,
                 max_batch: 64,
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
@@ -236,6 +251,8 @@ impl Default for Cluster {
             gateway_limits: iosdb_gateway::Limits::default(),
             clients: 2,
             known_members: NODES_MAX,
+            reach: Reach::All,
+            quick_start: false,
             client_retry: Span::millis(300),
             client_deadline: Span::secs(5),
             suggest_election_after: 0,

@@ -7,7 +7,8 @@
 //! - An operation ends by its deadline. After each step, the check looks at the operation with the lowest id.
 //! - A connection carries only `Members` requests until a response has identified the member at its other end.
 //! - The client uses one member address at a time, the *current endpoint*. New connections and requests go there, and
-//!   the trace reports each change of that endpoint.
+//!   the trace reports each change of that endpoint. It connects elsewhere only on a referral, or when it has waited
+//!   `race_after` for the current endpoint.
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
 //! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. After a write
 //!   succeeds, the oldest pending write of the session may skip that wait once.
@@ -48,6 +49,9 @@ pub struct ClientCheck {
     /// How often the current endpoint has failed since any member last answered.
     failures: u32,
     connect_not_before: Time,
+    /// When the client last moved, or began a race.
+    waiting_since: Time,
+    raced_at: Option<Time>,
     retry_not_before: BTreeMap<RequestKey, Time>,
     suggest_not_before: Time,
     /// The tag of the last registration or keep-alive, and when that request was first sent.
@@ -64,6 +68,7 @@ enum InputSummary {
     Registered { ttl: Span },
     Done { tag: u64 },
     Written,
+    Referral,
     Expired,
     Denied,
     Refused { request: RequestKey, retry_after: Span },
@@ -85,6 +90,8 @@ impl ClientCheck {
             current_endpoint: None,
             failures: 0,
             connect_not_before: Time::ZERO,
+            waiting_since: Time::ZERO,
+            raced_at: None,
             retry_not_before: BTreeMap::new(),
             suggest_not_before: Time::ZERO,
             session_request: (0, Time::ZERO),
@@ -138,6 +145,7 @@ impl ClientCheck {
         match *response {
             ClientResponse::Registered { ttl, .. } => InputSummary::Registered { ttl },
             ClientResponse::Done { tag } => InputSummary::Done { tag },
+            ClientResponse::Welcome { .. } => InputSummary::Referral,
             ClientResponse::Written { .. } => InputSummary::Written,
             ClientResponse::Refused { request, ref refusal } => match *refusal {
                 Refusal::Expired => InputSummary::Expired,
@@ -175,9 +183,14 @@ impl ClientCheck {
     fn check_output(&mut self, client: &Client, now: Time, summary: InputSummary, output: &ClientOutput) -> Verdict {
         match *output {
             ClientOutput::Complete { operation, .. } => _ = self.deadlines.remove(&operation),
-            ClientOutput::Connect { endpoint } => {
-                require(now >= self.connect_not_before, "connects again without a backoff")?;
-                self.check_is_current(endpoint)?;
+            ClientOutput::Connect { .. } if matches!(summary, InputSummary::Referral) => {}
+            ClientOutput::Connect { endpoint } if self.current_endpoint.is_some_and(|current| current != endpoint) => {
+                let is_due = self.raced_at == Some(now) || now.since(self.waiting_since) >= self.options.race_after;
+                require(is_due, "connects to an endpoint other than its current one too early")?;
+                (self.waiting_since, self.raced_at) = (now, Some(now));
+            }
+            ClientOutput::Connect { .. } => {
+                require(now >= self.connect_not_before, "connects again without a backoff")?
             }
             ClientOutput::Send { endpoint, ref request } => self.check_request(client, now, endpoint, request)?,
             ClientOutput::Note(ClientNote::Identified { endpoint, .. }) => {
@@ -185,6 +198,7 @@ impl ClientCheck {
                 self.is_searching = false;
             }
             ClientOutput::Note(ClientNote::Moved { to, .. }) => {
+                self.waiting_since = now;
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {

@@ -27,7 +27,7 @@ use crate::{
     choice::Stream,
     oracle::Oracle,
     outcome::Counter,
-    scenario::{Cluster, MessageKind, Operation, event::Subject},
+    scenario::{Cluster, MessageKind, Operation, Reach, event::Subject},
 };
 use bytes::Bytes;
 use iosdb_checker::history;
@@ -49,6 +49,24 @@ const CONNECT_RETRY_INTERVAL: Span = Span::secs(1);
 
 /// The connection that carries an operator's commands; it belongs to no client.
 pub(super) const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
+
+/// The member that a client's latest connection attempt leads to; `None` if its packets are dropped.
+fn destination(
+    cluster: &Cluster,
+    stable: NodeSet,
+    client: &SimClient,
+    EndpointId(endpoint): EndpointId,
+) -> Option<NodeId> {
+    match (cluster.reach, endpoint) {
+        // The member may be gone for good, so the operator has forwarded the port to another.
+        (Reach::One, 0) if !stable.is_empty() && !stable.contains(client.members[0]) => stable.iter().next(),
+        (Reach::All, _) | (Reach::One, 0) => Some(client.members[endpoint]),
+        (Reach::Balancer, 0) => {
+            Some(NodeId(((u32::from(client.id) + client.endpoints[0].attempt) % u32::from(cluster.nodes)) as u8))
+        }
+        _ => None,
+    }
+}
 
 impl World {
     /// Creates all clients and schedules their first operations.
@@ -96,8 +114,13 @@ impl World {
         let ring = ring.filter(|node| !self.processes[usize::from(node.0)].is_spare);
         let stable = self.budget.stable_members();
         let is_known = |node: &NodeId| known_members >= nodes || stable == NodeSet::EMPTY || stable.contains(*node);
-        let members: Vec<NodeId> = ring.filter(is_known).take(usize::from(known_members)).collect();
-        let addresses = members.iter().map(NodeId::to_string).collect();
+        let mut members: Vec<NodeId> = ring.filter(is_known).take(usize::from(known_members)).collect();
+        let addresses = if self.scenario.cluster.reach == Reach::All {
+            members.iter().map(NodeId::to_string).collect()
+        } else {
+            members.truncate(1);
+            vec!["proxy".to_owned()]
+        };
         (Client::new(addresses, options.clone(), seed, self.now()), ClientCheck::new(options), members)
     }
 
@@ -392,7 +415,11 @@ impl World {
                 endpoint_state.attempt += 1;
                 (endpoint_state.is_connecting, endpoint_state.connection) = (true, None);
                 let attempt = endpoint_state.attempt;
-                let (client, node) = ((client_id, client.incarnation), client.members[endpoint.0]);
+                let Some(node) = destination(&self.scenario.cluster, self.budget.stable_members(), client, endpoint)
+                else {
+                    return;
+                };
+                let client = (client_id, client.incarnation);
                 let delay = self.network.notification_delay(
                     self.scenario.cluster.nodes + client_id,
                     node.0,

@@ -152,6 +152,17 @@ fn replacement_disk_must_not_reuse_request_numbers() {
 }
 
 #[test]
+fn two_learners_must_not_share_the_name_of_their_requests() {
+    let mut test = Fixture::with_leader(N0, N1, 1);
+    for alias in [1 << 63, 1 << 62, 1 << 63] {
+        test.assert_ok();
+        test.ghost.on_disk_replaced(N2);
+        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(alias), 1) });
+    }
+    test.assert_violation(Oracle::Epoch, "under the name of its earlier disk");
+}
+
+#[test]
 fn a_lease_ends_with_its_epoch() {
     let (mut test, _) = after_change();
     let view = view(1, N0);

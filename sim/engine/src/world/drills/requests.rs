@@ -136,7 +136,7 @@ fn check_response(
     earlier_revision: Revision,
 ) -> Result<Revision, Inconsistency> {
     let SentRequest { member, connection, read_mode } = *request;
-    let forwards = drill.cluster.options.participant == Participant::Forward || connection.is_local();
+    let forwards = drill.cluster.options.participant != Participant::Redirect || connection.is_local();
     let serves = member == leader || forwards || read_mode == Some(ReadMode::Participant);
     match *response_to(drill, request)? {
         ClientResponse::Written { revision, .. } if serves && revision > earlier_revision => Ok(revision),
