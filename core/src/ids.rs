@@ -254,7 +254,7 @@ impl ConnectionId {
     }
 }
 
-/// The id of a session: the position in the log at which it was registered.
+/// The id of a session: the position in the log at which it was registered, unless it was [offered](Self::offered).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
     /// The index of the batch that registered it. In a cluster that was restored from a backup, this is the log index
@@ -262,6 +262,24 @@ pub struct SessionId {
     pub index: Index,
     /// The position within that batch.
     pub position: u32,
+}
+
+impl SessionId {
+    /// No batch has this many commands.
+    const OFFERED: u32 = 1 << 31;
+
+    /// The id that a process offers as its `number`th after executing `index`. `None` if the values do not fit.
+    pub fn offered(index: Index, node: NodeId, incarnation: Incarnation, number: u32) -> Option<Self> {
+        let incarnation = u32::from(u16::try_from(incarnation.0).ok()?);
+        let position = Self::OFFERED | u32::from(node.0) << 25 | incarnation << 9 | number;
+        (node.0 < 1 << 6 && number < 1 << 9).then_some(Self { index, position })
+    }
+
+    /// Whether the session is opened by its first request.
+    #[inline]
+    pub fn is_offered(self) -> bool {
+        self.position >= Self::OFFERED
+    }
 }
 
 /// The number of a request within its session, starting at 1.

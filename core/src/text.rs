@@ -402,7 +402,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             ClientResponse::SnapshotBlock { tag, payload } => {
                 write!(f, "SnapshotBlock tag={tag} bytes={}", payload.as_ref().len())
             }
-            ClientResponse::Members { tag, node, cluster, members } => {
+            ClientResponse::Members { tag, node, cluster, members, .. } => {
                 write!(f, "Members tag={tag} node={node}")?;
                 option(f, "cluster", cluster.map(|cluster| cluster.id))?;
                 members.iter().try_for_each(|(node, address)| write!(f, " {node}={address}"))

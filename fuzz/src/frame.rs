@@ -214,7 +214,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         ("refused", encode(&[ClientResponse::Refused { request: RequestKey::Tag(tag), refusal }])),
         ("status", encode(&[ClientResponse::Status { tag, status: Box::new(status) }])),
         ("hello_members", encode(&[ClientRequest::new(tag, Body::Hello), ClientRequest::new(tag, Body::Members)])),
-        ("members", encode(&[ClientResponse::Members { tag, node: NodeId(0), cluster, members }])),
+        ("members", encode(&[ClientResponse::Members { tag, node: NodeId(0), cluster, members, offer: None }])),
     ]
 }
 

@@ -251,7 +251,8 @@ fn answer_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
                     other_requests += 1;
                     continue;
                 };
-                let answer = ClientResponse::Members { tag, node: NodeId(1), cluster, members: members.clone() };
+                let answer =
+                    ClientResponse::Members { tag, node: NodeId(1), cluster, members: members.clone(), offer: None };
                 socket.write_all(&Encoder::default().encode(&answer).unwrap().concat()).unwrap();
             }
         }

@@ -13,6 +13,7 @@ use crate::{
     ids::{NodeId, SessionId},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
+    rights::Denial,
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
@@ -71,14 +72,7 @@ impl Client {
         let connection = match self.links.state(endpoint) {
             LinkState::Up { connection } => connection,
             LinkState::Handshaking { connection } => {
-                match response {
-                    ClientResponse::Members { tag, node, cluster, members } if Tag(tag) == connection => {
-                        self.handle_members(turn, (endpoint, connection), node, cluster, members);
-                    }
-                    // Other answers are ignored until the member confirms that it belongs to the client's cluster.
-                    _ => turn.ignore(IgnoredAnswer::Unasked),
-                }
-                return;
+                return self.handle_greeting(turn, (endpoint, connection), response);
             }
             LinkState::Down | LinkState::Connecting { .. } => {
                 turn.ignore(IgnoredAnswer::NotConnected);
@@ -119,7 +113,7 @@ impl Client {
             ClientResponse::Refused { request, refusal } => {
                 self.handle_refusal(turn, (endpoint, connection), request, refusal)
             }
-            ClientResponse::Members { tag, node, cluster, members }
+            ClientResponse::Members { tag, node, cluster, members, .. }
                 if Tag(tag) == connection && self.links.take_members_request(endpoint) =>
             {
                 self.handle_members(turn, (endpoint, connection), node, cluster, members);
@@ -139,6 +133,19 @@ impl Client {
             | ClientResponse::Roster { .. }
             | ClientResponse::Survey { .. }
             | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
+        }
+    }
+
+    fn handle_greeting(&mut self, turn: &mut Turn, (endpoint, connection): AnswerSource, response: ClientResponse) {
+        match response {
+            ClientResponse::Members { tag, node, cluster, members, offer } if Tag(tag) == connection => {
+                self.handle_members(turn, (endpoint, connection), node, cluster, members);
+                if self.options.takes_offers && self.links.state(endpoint) != LinkState::Down {
+                    self.offer = offer.map(|offer| (*offer, turn.now));
+                }
+            }
+            // Other answers are ignored until the member confirms that it belongs to the client's cluster.
+            _ => turn.ignore(IgnoredAnswer::Unasked),
         }
     }
 
@@ -331,9 +338,14 @@ impl Client {
         let operation = self.operations.get_mut(tag);
         let (is_read, is_write, is_open) =
             (operation.is_read(), operation.is_write(), operation.is_open_on(endpoint, connection));
+        let is_tentative = self.session.as_ref().is_some_and(Session::is_tentative);
         // An expired session stays expired, so the client acts on `Expired` even if it answers an earlier attempt.
         // Abandoning a session is always safe.
         if refusal == Refusal::Expired && !is_read && self.session.is_some() {
+            if is_tentative && is_open {
+                // The refusal settles this attempt.
+                self.operations.set_phase(tag, Phase::Ready);
+            }
             self.give_up_session(turn, true);
             return;
         }
@@ -342,6 +354,11 @@ impl Client {
             return;
         }
         match &refusal {
+            Refusal::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
+                self.reject(turn, tag, refusal.clone());
+                self.give_up_session(turn, false);
+                self.reject_queued(turn, &refusal);
+            }
             Refusal::Invalid(_)
             | Refusal::TooLarge { .. }
             | Refusal::NotServed { .. }
@@ -355,9 +372,7 @@ impl Client {
             Refusal::Denied(_) if self.session.is_some() => self.give_up_session(turn, false),
             Refusal::Denied(_) => {
                 self.end_session_request();
-                while let Some(waiting) = self.operations.first_queued() {
-                    self.reject(turn, waiting, refusal.clone());
-                }
+                self.reject_queued(turn, &refusal);
             }
             Refusal::Stale if is_write => {
                 self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(refusal) });
@@ -374,6 +389,13 @@ impl Client {
             false => Outcome::NotDone { why: WhyNotDone::Refused(refusal) },
         };
         self.complete(turn, tag, outcome);
+    }
+
+    /// Ends the writes that wait for a session, because the client may not open one.
+    fn reject_queued(&mut self, turn: &mut Turn, refusal: &Refusal) {
+        while let Some(waiting) = self.operations.first_queued() {
+            self.reject(turn, waiting, refusal.clone());
+        }
     }
 
     fn retry_refused_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {

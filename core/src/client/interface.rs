@@ -251,7 +251,7 @@ pub enum ClientNote {
     },
     /// The client has suggested that a node start an election.
     Suggested { endpoint: EndpointId },
-    /// A session is open.
+    /// A session is open, or the client has taken the offer of one.
     Registered { session: SessionId },
     /// The client has stopped using a session. Either the session has expired, or the cluster last answered in it so
     /// long ago that the session might expire during a write.
@@ -306,6 +306,9 @@ pub struct ClientOptions {
     /// The client sends a keep-alive for an idle session when this percentage of the session's TTL has passed without
     /// an answer.
     pub keep_alive_percent: u8,
+    /// Whether the first write opens the session that a member has offered. Otherwise it waits for a registration,
+    /// which takes a commit of its own.
+    pub takes_offers: bool,
     /// Whenever the number of failed attempts of an operation reaches a multiple of this value, the client suggests
     /// that the next node start an election. Zero turns the suggestions off.
     pub suggest_election_after: u32,
@@ -328,6 +331,7 @@ impl Default for ClientOptions {
             payload_max: 21 << 19,
             watch_credit: 1 << 20,
             keep_alive_percent: 33,
+            takes_offers: true,
             suggest_election_after: 4,
             program: String::new(),
             credentials: None,

@@ -60,7 +60,7 @@
 //!   same connection only when the first is settled or lost.
 //! - *Not done* is reported only if no attempt is open or lost (H15). Then no copy of the request is queued, logged or
 //!   in transit, and none ever will be.
-//! - A (session, sequence) pair belongs to one operation for ever, and a new `Client` registers a new session. So the
+//! - A (session, sequence) pair belongs to one operation for ever, and a new `Client` gets a new session. So the
 //!   replicated session table executes each operation at most once, however often it is sent.
 //! - The `acked` mark advances only over finished sequence numbers. A *done* operation no longer needs its reply. A
 //!   *not done* operation has no attempt left that could arrive. An *unknown* operation might have one. If the attempt
@@ -73,6 +73,9 @@
 //!   old number is never sent again. If the client has had no answer in a session for three quarters of the session's
 //!   time to live, it abandons the session. Otherwise the session could expire during a new write. If a registration
 //!   counts as lost but did create a session, that session expires unused.
+//! - A session that a member has *offered* is opened by its first write, and the cluster may turn the offer down with
+//!   `Expired`. So until a request has succeeded in it, only one write is in flight. If that write has lost no attempt,
+//!   the refused attempt was the only one that could be executed, and the write continues in a new session.
 //!
 //! # What the client deliberately does not do
 //! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
@@ -103,7 +106,7 @@ pub use interface::{
 use crate::{
     caller::Caller,
     ids::ClusterId,
-    message::Refusal,
+    message::{Refusal, SessionOffer},
     time::{Span, Time},
 };
 use alloc::{string::String, vec::Vec};
@@ -134,6 +137,8 @@ pub struct Client {
     operations: Operations,
     watches: Watches,
     session: Option<Session>,
+    /// The latest unused offer of a session, and when it arrived.
+    offer: Option<(SessionOffer, Time)>,
     session_request: Option<(Tag, SessionRequest)>,
     /// Number of consecutive session requests whose attempt was lost. A request cannot keep this count itself, because
     /// each retry of a session request is a new request.
@@ -196,6 +201,7 @@ impl Client {
             operations: Operations::default(),
             watches: Watches::default(),
             session: None,
+            offer: None,
             session_request: None,
             lost_session_requests: 0,
             retry_budget: RetryBudget::default(),

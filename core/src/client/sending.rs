@@ -22,6 +22,9 @@ impl Client {
         if self.should_abandon_session(turn.now) {
             self.give_up_session(turn, false);
         }
+        if self.session.is_none() && self.operations.first_queued().is_some() {
+            self.take_offer(turn);
+        }
         let wanted_request = self.wanted_session_request(turn.now);
         if self.session_request.map(|(_, request)| request) == wanted_request {
             return;
@@ -35,6 +38,16 @@ impl Client {
             let tag = self.next_tag();
             self.operations.insert(tag, OperationKind::SessionRequest(request), Phase::Ready, deadline);
             self.session_request = Some((tag, request));
+        }
+    }
+
+    /// Starts to use the offered session, if there is one. An old offer is dropped, because it may be turned down.
+    fn take_offer(&mut self, turn: &mut Turn) {
+        if let Some((offer, at)) = self.offer.take()
+            && turn.now.since(at) < self.options.try_timeout
+        {
+            self.session = Some(Session::new(offer.session, offer.ttl, turn.now, turn.now));
+            turn.note(ClientNote::Registered { session: offer.session });
         }
     }
 

@@ -22,6 +22,8 @@ pub(super) struct Session {
     last_active: Time,
     /// Whether an overloaded node has refused or queued a write since the session was last idle.
     is_throttled: bool,
+    /// Whether the session was offered, and no request has succeeded in it yet.
+    is_tentative: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
 }
@@ -34,7 +36,15 @@ impl Session {
     pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let last_active = sent_at.max(now - Span(ttl.0 / 2));
-        Self { id, ttl, last_active, is_throttled: false, acked: Sequence(0), in_flight: VecDeque::new() }
+        Self {
+            id,
+            ttl,
+            last_active,
+            is_throttled: false,
+            is_tentative: id.is_offered(),
+            acked: Sequence(0),
+            in_flight: VecDeque::new(),
+        }
     }
 
     pub fn id(&self) -> SessionId {
@@ -47,7 +57,11 @@ impl Session {
 
     /// Whether another sequence number may be assigned: it must be within `in_flight_max` of `acked`.
     pub fn has_room(&self, in_flight_max: usize) -> bool {
-        self.in_flight.len() < in_flight_max.min(IN_FLIGHT_LIMIT)
+        self.in_flight.len() < if self.is_tentative { 1 } else { in_flight_max.min(IN_FLIGHT_LIMIT) }
+    }
+
+    pub fn is_tentative(&self) -> bool {
+        self.is_tentative
     }
 
     /// Assigns the next sequence number.
@@ -93,6 +107,7 @@ impl Session {
     /// later.
     pub fn record_activity(&mut self, sent_at: Time) {
         self.last_active = self.last_active.max(sent_at);
+        self.is_tentative = false;
         // The session stays throttled until it is idle: the answer to a delayed write only proves activity at the time
         // when the write was sent, and the next write may be delayed just as long.
         self.is_throttled &= !self.is_idle();

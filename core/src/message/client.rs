@@ -278,6 +278,8 @@ pub enum ClientResponse<P = Bytes> {
         /// The client address of each member, as far as this node knows. Only drivers interpret these addresses. See
         /// [`is_address`](super::is_address).
         members: BTreeMap<NodeId, String>,
+        /// For this client alone. An announcement has none.
+        offer: Option<Box<SessionOffer>>,
     },
     /// The response to `Report`.
     Report {
@@ -364,6 +366,14 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Roster { tag, .. } => RequestKey::Tag(*tag),
         }
     }
+}
+
+/// A session that its first write opens, without a `Register`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SessionOffer {
+    pub session: SessionId,
+    /// Once open, the session lasts at least this long without a request.
+    pub ttl: Span,
 }
 
 /// A snapshot that a client can copy.

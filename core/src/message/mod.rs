@@ -18,6 +18,7 @@ pub use crate::{
 };
 pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Refusal,
+    SessionOffer,
 };
 pub use peer::{
     AcceptDigest, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage, PeerStatus, Probe,

@@ -9,14 +9,14 @@
 
 use super::Node;
 use crate::{
-    ids::{ConnectionId, Epoch, NodeId, NodeSet},
+    ids::{ConnectionId, Epoch, Index, NodeId, NodeSet, SessionId},
     interface::Output,
-    message::{ANNOUNCEMENT, ClientResponse, ClusterInfo},
+    message::{ANNOUNCEMENT, ClientResponse, ClusterInfo, SessionOffer},
     options::Participant,
     service::Service,
     time::{Span, Time},
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 
 /// A client is referred after this many forwarded requests. For fewer, a new connection costs more than it saves.
 const REFERRAL_REQUESTS: u32 = 4;
@@ -39,16 +39,39 @@ pub(super) struct Announcements {
     /// The epoch and the members that `addresses` come from; `None` before the first step.
     source: Option<(Epoch, NodeSet)>,
     addresses: BTreeMap<NodeId, String>,
+    /// The applied index at the latest offer of a session, and the number of that offer among those at this index.
+    last_offer: Option<(Index, u32)>,
 }
 
 impl<S: Service> Node<S> {
     /// Answers a request for the members, and subscribes the connection to changes. Announcements carry the reserved
     /// tag [`ANNOUNCEMENT`]. A request that itself uses this tag is answered once and does not subscribe.
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
-        if tag != ANNOUNCEMENT {
-            self.announcements.subscribers.insert(connection, Subscriber::default());
+        if tag == ANNOUNCEMENT {
+            return self.members_response(tag, None);
         }
-        self.members_response(tag)
+        self.announcements.subscribers.insert(connection, Subscriber::default());
+        let offer = self.offer_session();
+        self.members_response(tag, offer.map(Box::new))
+    }
+
+    /// An id that no other client gets: see `core/src/service/session/offers.rs`.
+    fn offer_session(&mut self) -> Option<SessionOffer> {
+        // The incarnation of a node that participates is durable.
+        let votes_at_index =
+            self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();
+        if !votes_at_index || self.origin().is_waiting() || self.replica.has_lost_state() {
+            return None;
+        }
+        let number = match self.announcements.last_offer {
+            Some((index, _)) if index > self.applied => return None,
+            Some((index, number)) if index == self.applied => number + 1,
+            _ => 0,
+        };
+        let index = self.origin().session_index(self.applied);
+        let session = SessionId::offered(index, self.config.node, self.replica.incarnation(), number)?;
+        self.announcements.last_offer = Some((self.applied, number));
+        Some(SessionOffer { session, ttl: self.machine.session_ttl() })
     }
 
     #[inline]
@@ -73,9 +96,9 @@ impl<S: Service> Node<S> {
         }
     }
 
-    fn members_response(&self, tag: u64) -> ClientResponse {
+    fn members_response(&self, tag: u64, offer: Option<Box<SessionOffer>>) -> ClientResponse {
         let cluster = self.replica.cluster().map(|id| ClusterInfo::new(id, self.replica.configuration()));
-        ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses() }
+        ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses(), offer }
     }
 
     /// If the addresses have changed, sends them to all subscribers.
@@ -95,7 +118,7 @@ impl<S: Service> Node<S> {
         let addresses = self.client_addresses();
         if addresses != self.announcements.addresses {
             self.announcements.addresses = addresses;
-            let response = self.members_response(ANNOUNCEMENT);
+            let response = self.members_response(ANNOUNCEMENT, None);
             let subscribers = self.announcements.subscribers.keys();
             out.extend(subscribers.map(|&connection| Output::Reply { connection, response: response.clone() }));
         }

@@ -245,8 +245,8 @@ impl<P> ClientResponse<P> {
                 ClientResponse::Refused { request, refusal: refusal.clone() }
             }
             ClientResponse::Status { tag, ref status } => ClientResponse::Status { tag, status: status.clone() },
-            ClientResponse::Members { tag, node, cluster, ref members } => {
-                ClientResponse::Members { tag, node, cluster, members: members.clone() }
+            ClientResponse::Members { tag, node, cluster, ref members, ref offer } => {
+                ClientResponse::Members { tag, node, cluster, members: members.clone(), offer: offer.clone() }
             }
             ClientResponse::Report { tag, ref report } => ClientResponse::Report { tag, report: report.clone() },
             ClientResponse::Events { tag, from, next, ref payload } => {

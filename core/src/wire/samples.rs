@@ -309,8 +309,9 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
     let (node, cluster) = (NodeId(2), Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 }));
-    all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into() });
-    all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into() });
+    let offer = Some(Box::new(SessionOffer { session: SESSION, ttl: Span::secs(60) }));
+    all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into(), offer });
+    all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into(), offer: None });
     let report = Report {
         status,
         client_addresses: members.into(),

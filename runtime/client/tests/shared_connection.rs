@@ -63,7 +63,13 @@ impl Peer {
         match request {
             ClientRequest { tag, body: Body::Members, .. } => {
                 let cluster = Some(ClusterInfo { id: self.cluster, members: 1, quorum: 1 });
-                self.send(&ClientResponse::Members { tag, node: NodeId(0), cluster, members: BTreeMap::new() });
+                self.send(&ClientResponse::Members {
+                    tag,
+                    node: NodeId(0),
+                    cluster,
+                    members: BTreeMap::new(),
+                    offer: None,
+                });
             }
             ClientRequest { tag, body: Body::Register, .. } => {
                 let session = SessionId { index: Index(tag), position: 0 };
@@ -165,7 +171,13 @@ fn an_unsolicited_member_list_reaches_every_lane_on_the_connection() {
     run_until(&mut driver, &mut old, has_both_writes);
 
     let members = BTreeMap::from([(NodeId(1), address(&new))]);
-    old.peers[0].send(&ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: None, members });
+    old.peers[0].send(&ClientResponse::Members {
+        tag: ANNOUNCEMENT,
+        node: NodeId(0),
+        cluster: None,
+        members,
+        offer: None,
+    });
     drop(old);
     run_until(&mut driver, &mut new, |_, node| {
         let sessions = node.peers.iter().flat_map(|peer| &peer.writes).map(|(session, _)| session);

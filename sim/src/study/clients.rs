@@ -54,6 +54,7 @@ impl Cluster<'_> {
                 try_timeout,
                 suggest_election_after: 0,
                 race_after: Span::FOREVER,
+                takes_offers: false,
                 ..ClientOptions::default()
             };
             let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id)]);

@@ -165,7 +165,7 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
     harness.receive(0, "o1 read", answer);
     let (node, cluster, members) = (NodeId(0), Some(OWN_CLUSTER), Default::default());
-    harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members });
+    harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members, offer: None });
     harness.answer_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
     harness
         .connect(1)

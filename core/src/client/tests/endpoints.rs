@@ -212,7 +212,13 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
     harness.read(1).up(0);
     harness.script.clear();
     let members = [(NodeId(0), "a0".into()), (NodeId(3), "new3".into())].into();
-    let response = ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: Some(OWN_CLUSTER), members };
+    let response = ClientResponse::Members {
+        tag: ANNOUNCEMENT,
+        node: NodeId(0),
+        cluster: Some(OWN_CLUSTER),
+        members,
+        offer: None,
+    };
     harness.receive(0, "n3 is a member", response).down(0).wake();
     harness.check(expect![[r#"
         > e0 says n3 is a member

@@ -271,7 +271,7 @@ impl World {
             self.answer(
                 endpoint,
                 connection_id,
-                ClientResponse::Members { tag, node, cluster: Some(cluster), members },
+                ClientResponse::Members { tag, node, cluster: Some(cluster), members, offer: None },
             );
             return;
         }

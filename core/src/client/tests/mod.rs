@@ -215,7 +215,7 @@ impl Harness {
             None => "no cluster yet".to_string(),
         };
         let members = members.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
-        let response = ClientResponse::Members { tag, node: NodeId(node), cluster, members };
+        let response = ClientResponse::Members { tag, node: NodeId(node), cluster, members, offer: None };
         self.receive(endpoint, &format!("n{node} of {cluster_label}"), response)
     }
 

@@ -439,3 +439,59 @@ fn the_latency_of_a_session_request_sets_the_timeout() {
     harness.written(0, 1, 1).wake().advance_time(Span::millis(700)).done(0);
     assert_eq!(harness.client.links.timeout(EndpointId(0)), Span::millis(1400), "{}", harness.script);
 }
+
+/// Submits two writes, and connects to a member that offers a session.
+fn with_offer() -> (Harness, SessionId) {
+    let (mut harness, node) = (Harness::new(1), NodeId(0));
+    let session = SessionId::offered(Index(1), node, crate::ids::Incarnation(0), 0).unwrap();
+    let tag = harness.write(0).write(1).connect(0).last_tag(0, |request| Some(request.tag));
+    let offer = Some(SessionOffer { session, ttl: TTL }.into());
+    harness.script.clear();
+    harness.receive(
+        0,
+        "an offer",
+        ClientResponse::Members { tag, node, cluster: Some(OWN_CLUSTER), members: [].into(), offer },
+    );
+    (harness, session)
+}
+
+#[test]
+fn writes_continue_in_a_registered_session_if_the_offer_is_turned_down() {
+    let (mut harness, session) = with_offer();
+    harness.refuse(0, RequestKey::Write(session, Sequence(1)), Refusal::Expired).registered(0, 2);
+    harness.check(expect![[r#"
+        > e0 says an offer
+          (Identified { endpoint: EndpointId(0), node: n0 })
+          (Registered { session: 1/2147483648 })
+          e0 <- write 1/2147483648 #1 acked 0: p0
+        > e0 says refused: the session has expired
+          (GaveUpSession { session: 1/2147483648, expired: true })
+          e0 <- register (5)
+        > e0 says registered 2/0
+          (Registered { session: 2/0 })
+          (Retried { operation: OperationId(0), attempt: 2 })
+          e0 <- write 2/0 #1 acked 0: p0
+          e0 <- write 2/0 #2 acked 0: p1
+    "#]]);
+}
+
+#[test]
+fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_turned_down() {
+    let (mut harness, session) = with_offer();
+    let write = RequestKey::Write(session, Sequence(1));
+    harness.refuse(0, write, Refusal::Deposed { leader: None }).wake().refuse(0, write, Refusal::Expired);
+    harness.check(expect![[r#"
+        > e0 says an offer
+          (Identified { endpoint: EndpointId(0), node: n0 })
+          (Registered { session: 1/2147483648 })
+          e0 <- write 1/2147483648 #1 acked 0: p0
+        > e0 says refused: leader stepped down; outcome unknown
+        > wake
+          (Retried { operation: OperationId(0), attempt: 2 })
+          e0 <- write 1/2147483648 #1 acked 0: p0
+        > e0 says refused: the session has expired
+          (GaveUpSession { session: 1/2147483648, expired: true })
+          o0 unknown: it was sent, but the session expired before an answer came
+          e0 <- register (5)
+    "#]]);
+}

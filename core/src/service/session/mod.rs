@@ -14,7 +14,7 @@
 //! ```
 //! The client chooses which sequence numbers it acknowledges. If it acknowledges requests that have not arrived, it
 //! abandons them: copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do
-//! nothing more except expire.
+//! nothing more except expire. A session that a member has [offered](offers) needs no registration.
 //!
 //! **Log time** advances only by the stamps (timestamps) of client batches, and never goes back; [`StampFilter`]
 //! decides which stamps count. A session expires after `ttl` of log time without a request. It expires at the start of
@@ -41,6 +41,7 @@
 //! remaining budget is part of the replicated state, so all replicas shorten the same replies.
 
 mod counting;
+mod offers;
 mod replies;
 mod table;
 
@@ -132,6 +133,8 @@ pub struct Machine<S> {
     origin: Origin,
     /// Progress of the current snapshot.
     capture: SnapshotStage,
+    /// The ids of ended sessions that the current snapshot has yet to return.
+    captured_ended: Vec<SessionId>,
 }
 
 /// Which part a snapshot in progress returns next.
@@ -156,6 +159,7 @@ enum PartTag {
     Reply = 2,
     Service = 3,
     Origin = 4,
+    Ended = 5,
 }
 
 /// The kind of a snapshot part.
@@ -171,6 +175,7 @@ pub enum SnapshotPart<'a> {
 pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
     match part.split_first() {
         Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
+        Some((tag, _)) if *tag == PartTag::Ended as u8 => SnapshotPart::Session,
         Some((tag, rest)) if *tag == PartTag::Service as u8 => SnapshotPart::Service(rest),
         _ => SnapshotPart::Other,
     }
@@ -188,6 +193,7 @@ impl<S: Service> Machine<S> {
             stamp_filter: StampFilter::ZERO,
             origin: Origin::Empty,
             capture: SnapshotStage::Idle,
+            captured_ended: Vec::new(),
         }
     }
 
@@ -266,25 +272,64 @@ impl<S: Service> Machine<S> {
                     continue;
                 }
             };
-            let answer = match command {
-                Command::Register => {
-                    self.register(SessionId { index: self.origin.session_index(index), position }, owner, out)
-                }
-                Command::Request { session, sequence, acked, payload } => {
-                    let request = Request { index, position, caller, session, sequence, acked, payload };
-                    self.request(&request, &mut replies, out)
-                }
-                Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => CommandResult::Done,
-                Command::KeepAlive { .. } => CommandResult::Expired,
-                Command::Close { session } => {
-                    // Closing a session that does not exist succeeds too.
-                    self.sessions.close(session);
-                    CommandResult::Done
-                }
-            };
+            let mut answer = self.execute(position, (caller, owner), &command, &mut replies, out);
+            if matches!(answer, CommandResult::Expired)
+                && let Some(session) = self.unused_offer(&command)
+            {
+                answer = match self.register(session, owner, out) {
+                    CommandResult::Registered { .. } => {
+                        self.execute(position, (caller, owner), &command, &mut replies, out)
+                    }
+                    refused => refused,
+                };
+            }
             answers.push(answer);
         }
         replies.distribute(&mut answers[first_answer..]);
+    }
+
+    #[inline]
+    fn execute(
+        &mut self,
+        position: u32,
+        (caller, owner): (CallerRef<'_>, Option<NonZeroU64>),
+        command: &Command<&[u8]>,
+        replies: &mut BatchReplies,
+        out: &mut Vec<Output>,
+    ) -> CommandResult {
+        let index = self.applied;
+        match *command {
+            Command::Register => {
+                self.register(SessionId { index: self.origin.session_index(index), position }, owner, out)
+            }
+            Command::Request { session, sequence, acked, payload } => {
+                let request = Request { index, position, caller, session, sequence, acked, payload };
+                self.request(&request, replies, out)
+            }
+            Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => CommandResult::Done,
+            Command::KeepAlive { .. } => CommandResult::Expired,
+            Command::Close { session } => {
+                // Closing a session that does not exist succeeds too.
+                self.sessions.close(session);
+                CommandResult::Done
+            }
+        }
+    }
+
+    /// For a command whose session is not open: its id, if this cluster may have offered it, and has never opened it.
+    fn unused_offer(&self, command: &Command<&[u8]>) -> Option<SessionId> {
+        let (Command::Request { session, .. } | Command::KeepAlive { session }) = *command else { return None };
+        let first = match self.origin {
+            Origin::Empty => Index::ZERO,
+            Origin::Waiting { .. } => return None,
+            Origin::Started { first, .. } => Index(first),
+        };
+        let is_of_this_log = (first..self.origin.session_index(self.applied)).contains(&session.index);
+        (session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session)).then_some(session)
+    }
+
+    pub(crate) fn session_ttl(&self) -> Span {
+        self.sessions.ttl()
     }
 
     /// Refuses a command whose session belongs to someone else. Otherwise returns the id under which the caller owns
@@ -436,6 +481,7 @@ impl<S: Service> Machine<S> {
     /// Starts a snapshot of the current state, in constant time.
     pub fn snapshot_begin(&mut self) {
         self.sessions.snapshot_begin();
+        self.captured_ended = self.sessions.ended.ids().collect();
         self.service.snapshot_begin();
         self.capture = SnapshotStage::Sessions;
         if self.origin != Origin::Empty {
@@ -454,6 +500,12 @@ impl<S: Service> Machine<S> {
                 Captured::Taken
             }
             SnapshotStage::Sessions => {
+                if let Some(id) = self.captured_ended.pop() {
+                    part.push(PartTag::Ended as u8);
+                    push_words(part, [id.index.0, u64::from(id.position)]);
+                    self.capture = SnapshotStage::Sessions;
+                    return Captured::Taken;
+                }
                 let mut taken = None;
                 let captured = self.sessions.snapshot_next(&mut taken);
                 let next = if captured == Captured::End { SnapshotStage::Service } else { SnapshotStage::Sessions };
@@ -495,6 +547,7 @@ impl<S: Service> Machine<S> {
     /// Aborts the current snapshot, if there is one.
     pub fn snapshot_end(&mut self) {
         self.sessions.snapshot_end();
+        self.captured_ended.clear();
         self.service.snapshot_end();
         self.capture = SnapshotStage::Idle;
     }
@@ -554,6 +607,12 @@ impl<S: Service> Machine<S> {
                     self.limits.cached_reply_bytes,
                 )
             }),
+            tag if tag == PartTag::Ended as u8 => match words(rest) {
+                Some(([index, position], [])) => u32::try_from(position)
+                    .map(|position| self.sessions.ended.insert(SessionId { index: Index(index), position }))
+                    .is_ok(),
+                _ => false,
+            },
             tag if tag == PartTag::Origin as u8 => match words(rest) {
                 Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),
                 _ => false,

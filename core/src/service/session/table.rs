@@ -1,6 +1,9 @@
 //! The session table: open sessions, their expiry, and an incremental hash over all of them.
 
-use super::replies::{Payload, Replies};
+use super::{
+    offers::EndedSessions,
+    replies::{Payload, Replies},
+};
 use crate::{
     audit::{self, AuditResult},
     fair::{Shares, Tenant},
@@ -25,6 +28,7 @@ pub(super) struct Sessions {
     ttl: Span,
     by_id: BTreeMap<SessionId, Session>,
     expiry_queue: BTreeSet<(Time, SessionId)>,
+    pub ended: EndedSessions,
     /// The number of sessions of each owner.
     owned: Shares,
     hash_sum: u64,
@@ -86,6 +90,7 @@ impl Sessions {
             ttl,
             by_id: BTreeMap::new(),
             expiry_queue: BTreeSet::new(),
+            ended: EndedSessions::default(),
             owned: Shares::default(),
             hash_sum: 0,
             cached_bytes: 0,
@@ -149,6 +154,9 @@ impl Sessions {
             self.cached_bytes -= session.replies.shared_bytes();
             session.owner.into_iter().for_each(|owner| self.owned.subtract(Tenant(owner.get()), 1));
             self.expiry_queue.remove(&(session.check_at, id));
+            if id.is_offered() {
+                self.ended.insert(id);
+            }
         }
     }
 
@@ -202,7 +210,7 @@ impl Sessions {
     }
 
     pub fn fingerprint(&self) -> u64 {
-        self.hash_sum
+        self.hash_sum.wrapping_add(self.ended.fingerprint())
     }
 
     // ---- Snapshots.

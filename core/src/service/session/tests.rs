@@ -479,3 +479,33 @@ fn f20_session_ids_are_unique_and_replies_are_not_shared() {
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply_one(request), CommandResult::Expired);
 }
+
+fn offer(log: &mut Log) -> usize {
+    log.sessions.extend(SessionId::offered(Index(log.index), NodeId(1), crate::ids::Incarnation(1), 0));
+    log.sessions.len() - 1
+}
+
+#[test]
+fn an_offered_session_is_opened_once_however_many_end_after_it() {
+    let mut log = Log::new(0);
+    for nth in 1..=1100 {
+        let session = offer(&mut log);
+        let (request, close) = (log.request(session, 1, 0), Command::Close { session: log.sessions[session] });
+        assert_eq!(
+            log.apply(0, &[request.clone(), request.clone(), close, request]),
+            [reply(nth, true), reply(nth, false), CommandResult::Done, CommandResult::Expired]
+        );
+    }
+    let expiring = offer(&mut log);
+    assert_eq!(log.apply_one(log.request(expiring, 1, 0)), reply(1101, true));
+    let copies: Vec<Command> = (0..=expiring).map(|session| log.request(session, 1, 0)).collect();
+    assert!(log.apply(TTL.0, &copies).iter().all(|answer| *answer == CommandResult::Expired));
+}
+
+#[test]
+fn an_id_from_the_future_opens_no_session() {
+    let mut log = Log::new(0);
+    let session = offer(&mut log);
+    log.sessions[session].index = Index(1);
+    assert_eq!(log.apply_one(log.request(session, 1, 0)), CommandResult::Expired);
+}

@@ -98,8 +98,13 @@ impl Session {
                 self.drop_connection();
             }
             ClientOutput::Send { endpoint, request: ClientRequest { tag, body: Body::Members, .. } } => {
-                let response =
-                    ClientResponse::Members { tag, node: NodeId(0), cluster: Some(CLUSTER), members: BTreeMap::new() };
+                let response = ClientResponse::Members {
+                    tag,
+                    node: NodeId(0),
+                    cluster: Some(CLUSTER),
+                    members: BTreeMap::new(),
+                    offer: None,
+                };
                 self.inputs.push_back(ClientInput::Received { endpoint, response });
             }
             ClientOutput::Send { request, .. } => outbox.inputs.push(Input::Client { connection, request }),

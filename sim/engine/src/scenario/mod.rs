@@ -172,7 +172,8 @@ pub struct Cluster {
     /// other member can stay down permanently.
     pub known_members: u8,
     pub reach: Reach,
-    /// Whether clients take the shortcuts of a real client: [`ClientOptions::race_after`].
+    /// Whether clients take the shortcuts of a real client: [`ClientOptions::race_after`] and
+    /// [`ClientOptions::takes_offers`].
     pub quick_start: bool,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
@@ -203,6 +204,7 @@ impl Cluster {
         ClientOptions {
             credentials: None,
             try_timeout: self.client_retry,
+            takes_offers: self.quick_start,
             race_after: if self.quick_start { Span(self.client_retry.0.div_ceil(20)) } else { Span::FOREVER },
             suggest_election_after: self.suggest_election_after,
             in_flight_max: self.client_in_flight,

@@ -59,6 +59,8 @@ pub struct ClientCheck {
     /// When the last successful registration or keep-alive was first sent.
     session_active_at: Time,
     session_ttl: Span,
+    /// The shortest lifetime with which a session was offered.
+    offered_ttl: Span,
 }
 
 /// The parts of an input that the check needs after the client has consumed the input.
@@ -97,6 +99,7 @@ impl ClientCheck {
             session_request: (0, Time::ZERO),
             session_active_at: Time::ZERO,
             session_ttl: Span::ZERO,
+            offered_ttl: Span::FOREVER,
         }
     }
 
@@ -146,6 +149,10 @@ impl ClientCheck {
             ClientResponse::Registered { ttl, .. } => InputSummary::Registered { ttl },
             ClientResponse::Done { tag } => InputSummary::Done { tag },
             ClientResponse::Welcome { .. } => InputSummary::Referral,
+            ClientResponse::Members { offer: Some(ref offer), .. } => {
+                self.offered_ttl = self.offered_ttl.min(offer.ttl);
+                InputSummary::Other
+            }
             ClientResponse::Written { .. } => InputSummary::Written,
             ClientResponse::Refused { request, ref refusal } => match *refusal {
                 Refusal::Expired => InputSummary::Expired,
@@ -200,6 +207,9 @@ impl ClientCheck {
             ClientOutput::Note(ClientNote::Moved { to, .. }) => {
                 self.waiting_since = now;
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
+            }
+            ClientOutput::Note(ClientNote::Registered { session }) if session.is_offered() => {
+                (self.session_active_at, self.session_ttl) = (now, self.offered_ttl);
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {
                 require(matches!(summary, InputSummary::Expired), "reports an expiry that no member has reported")?;

@@ -1,0 +1,52 @@
+//! Offered sessions, which save a new client the commit of a registration.
+//!
+//! A member offers each new connection the id of a session. That costs no state. The first write or keep-alive with
+//! that id opens the session, in the same log entry.
+//!
+//! # Why no request is executed twice
+//! - *An id has one client.* It consists of the member's applied index, id and incarnation, and a counter. A member
+//!   offers ids only at indexes of an epoch in which its disk votes, so two disks of one member use different indexes.
+//! - *An id is opened at most once.* While its session is open, the table has it. Afterwards [`EndedSessions`] bars it
+//!   for ever. So all executed copies of a request meet the same session, which executes only the first.
+//!
+//! An id that was never used may be barred too, once many later ones have ended. Its request gets `Expired`. If the
+//! client has sent no other copy, it registers a session and sends the request again.
+
+use crate::{ids::SessionId, service::hash_words};
+use alloc::collections::BTreeSet;
+
+/// How many ids are kept. An offer is good until this many later ones have ended.
+const ENDED_MAX: usize = 1024;
+
+/// The highest ids of offered sessions that have ended. Once the set is full, its lowest id stands for all lower ones.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct EndedSessions {
+    ids: BTreeSet<SessionId>,
+    hash_sum: u64,
+}
+
+impl EndedSessions {
+    pub fn bars(&self, id: SessionId) -> bool {
+        self.ids.contains(&id) || self.ids.len() == ENDED_MAX && Some(&id) < self.ids.first()
+    }
+
+    pub fn insert(&mut self, id: SessionId) {
+        let hash = |id: SessionId| hash_words([id.index.0, u64::from(id.position)]);
+        if self.ids.insert(id) {
+            self.hash_sum = self.hash_sum.wrapping_add(hash(id));
+        }
+        if self.ids.len() > ENDED_MAX
+            && let Some(lowest) = self.ids.pop_first()
+        {
+            self.hash_sum = self.hash_sum.wrapping_sub(hash(lowest));
+        }
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = SessionId> {
+        self.ids.iter().copied()
+    }
+
+    pub fn fingerprint(&self) -> u64 {
+        self.hash_sum
+    }
+}
