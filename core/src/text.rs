@@ -336,6 +336,7 @@ impl Display for ClientRequest {
             Body::WatchCredit { credit } => write!(f, "WatchCredit tag={tag} credit={credit}"),
             Body::Unwatch => write!(f, "Unwatch tag={tag}"),
             Body::Admin(admin) => write!(f, "{admin} tag={tag}"),
+            Body::Relay { to, request } => write!(f, "{request} at={to} tag={tag}"),
         }
     }
 }

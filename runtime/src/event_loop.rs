@@ -14,6 +14,7 @@
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
+mod relays;
 mod surveys;
 
 use crate::{
@@ -96,6 +97,7 @@ pub(crate) struct EventLoop<S> {
     /// Measures the load that clients cause, for `ios top`.
     meter: Meter,
     surveys: Surveys,
+    relays: relays::Relays,
     /// Survey questions that this member has received, but not answered yet.
     questions: VecDeque<surveys::Question>,
     /// Requests that the node has refused because of overload.
@@ -173,6 +175,7 @@ impl<S: Service> EventLoop<S> {
             audit_log: AuditLog::default(),
             meter,
             surveys: Surveys::new(unix_ns()),
+            relays: relays::Relays::new(unix_ns()),
             questions: VecDeque::new(),
             overload_refusals: 0,
             state,
@@ -409,7 +412,7 @@ impl<S: Service> EventLoop<S> {
         let LoopState { inputs, out, operations, encoder, step_started_at, oversized_message_log, .. } =
             &mut self.state;
         let mut members_changed = false;
-        for output in out.drain(..) {
+        for mut output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
             self.audit_log.observe(now, &output);
             if let Output::Reply { connection, response } = &output {
@@ -418,6 +421,7 @@ impl<S: Service> EventLoop<S> {
             if let Output::Send { to, message: PeerMessage::Heartbeat { view, round, .. } } = &output {
                 self.peers.traffic.heartbeat_sent(now, *to, *view, *round);
             }
+            relays::address_to_peer(&mut output);
             match output {
                 Output::Send { to, message } => match encoder.encode(&message) {
                     Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk(self.node.id())),
@@ -430,6 +434,8 @@ impl<S: Service> EventLoop<S> {
                 Output::Reply { connection, response } if Workers::owns(connection) => {
                     self.workers.reply(connection, response);
                 }
+                // The peer notices that this member stops when their link breaks.
+                Output::Close { connection, .. } if relays::is_of_peer(connection) => {}
                 Output::Close { connection, .. } if Workers::owns(connection) => self.workers.close(connection),
                 Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
                 Output::Close { connection, .. } => self.clients.close_for_node(now, connection),
@@ -461,7 +467,9 @@ impl<S: Service> EventLoop<S> {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
             match output {
-                Output::Reply { response: ClientResponse::Report { report, .. }, .. } => {
+                Output::Reply { response: ClientResponse::Report { report, .. }, .. }
+                    if report.status.node == self.node.id() =>
+                {
                     **report = self.report(now);
                 }
                 Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => match refusal {

@@ -115,6 +115,13 @@ pub enum Body<P = Bytes> {
     /// driver verifies the password, and sends no response: if the password is wrong, requests get
     /// [`Denial::Credentials`].
     Login(Box<Credentials>),
+    /// An operator's request for the member `to`, which the client may be unable to reach. The driver passes it on, and
+    /// returns that member's response. The refusal is [`Refusal::NotLeader`] if there is no link to the member, and
+    /// [`Refusal::Deposed`] if the link breaks before the response.
+    Relay {
+        to: NodeId,
+        request: Box<Admin>,
+    },
 }
 
 /// An operator's request. The node answers it without involving the replicated service.
@@ -161,12 +168,31 @@ impl Body {
             Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
             Body::Register | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
-            Body::Suggest | Body::Admin(Admin::Status | Admin::Roster) => Need::Right(Right::User),
-            Body::Admin(Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview)) => Need::Right(Right::User),
-            Body::Admin(Admin::Report) => Need::Right(Right::Monitor),
-            Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Need::Right(Right::Backup),
-            Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Need::Right(Right::Operate),
+            Body::Suggest => Need::Right(Right::User),
+            Body::Admin(request) => Need::Right(request.right()),
+            Body::Relay { request, .. } => Need::Right(request.right()),
         }
+    }
+}
+
+impl Admin {
+    pub fn right(&self) -> Right {
+        match self {
+            Admin::Status | Admin::Roster | Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
+            Admin::Report => Right::Monitor,
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => Right::Backup,
+            Admin::Transfer { .. } | Admin::ChangeMembers { .. } => Right::Operate,
+        }
+    }
+
+    /// Snapshots and surveys are not relayed: their responses are large, and any member serves them.
+    pub fn can_be_relayed(&self) -> bool {
+        !matches!(self, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } | Admin::Survey(_))
+    }
+
+    /// This request for a certain member, whichever member receives it.
+    pub fn at(self, to: NodeId) -> Body {
+        Body::Relay { to, request: Box::new(self) }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
 //! exchange these messages, and encode the answers.
 
+use super::Admin;
 use crate::caller::Caller;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -25,4 +26,8 @@ pub enum SurveyMessage {
     /// `part` is the answering member's encoded facts. It is `None` if that member cannot determine the caller's
     /// rights.
     Answer { number: u64, part: Option<Vec<u8>> },
+    /// A client's request for the receiver alone: see [`Body::Relay`](super::Body::Relay).
+    Request { number: u64, caller: Caller, request: Admin },
+    /// The encoded response to a `Request`.
+    Response { number: u64, response: Vec<u8> },
 }

@@ -5,7 +5,7 @@ use crate::{
     batch::Command,
     caller::{Caller, CallerRef},
     histogram::Latencies,
-    ids::ConnectionId,
+    ids::{ConnectionId, NodeId},
     interface::{Note, Output},
     limits::Limit,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
@@ -87,6 +87,9 @@ impl<S: Service> Node<S> {
                 Ok(Some(ClientResponse::Done { tag }))
             }
             Body::Admin(request) => self.administer(out, (connection, tag), caller, request),
+            Body::Relay { to, request } => {
+                self.check_relay(to, &request).and_then(|()| self.administer(out, (connection, tag), caller, *request))
+            }
         };
         match result {
             Ok(None) => {}
@@ -95,6 +98,14 @@ impl<S: Service> Node<S> {
                 out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
             }
         }
+    }
+
+    /// Checks a request for the member `to`, which the driver has not passed on.
+    fn check_relay(&self, to: NodeId, request: &Admin) -> Result<(), Refusal> {
+        if !request.can_be_relayed() {
+            return Err(Refusal::Invalid("snapshots and surveys are not relayed".to_string()));
+        }
+        if to == self.config.node { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
     /// Enforces the caller's per-user limits.

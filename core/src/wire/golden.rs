@@ -44,6 +44,7 @@ fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages
         .retain(|message| !is_state_message(message) && !is_read_message(message) && !is_flow_control_message(message));
+    messages.retain(|message| !matches!(message, PeerMessage::Survey(_)));
     for message in &mut messages {
         if let PeerMessage::Promise(promise) = message {
             promise.entries.pop();
@@ -124,12 +125,25 @@ fn peer_message_encoding_is_stable() {
           73746f726501080101076e303a3830393001076e303a383038300001
         ChangeAnswer b50701001700000000000000c73c294ed2b30bb7
           25044d01126e3220646f6573206e6f7420616e73776572
+    ";
+    check(&consensus_messages(), expected);
+}
+
+#[test]
+fn survey_message_encoding_is_stable() {
+    let expected = "
         Survey b50701000800000000000000101e73034cc7f30c
           2600070003000104
         Survey b50701000700000000000000246e847491a45a91
           26010701020102
+        Survey b5070100080000000000000075f7fffb41f84226
+          2602070300010401
+        Survey b507010006000000000000006cd4485d1dabe304
+          260307020102
     ";
-    check(&consensus_messages(), expected);
+    let mut messages = peer_messages();
+    messages.retain(|message| matches!(message, PeerMessage::Survey(_)));
+    check(&messages, expected);
 }
 
 #[test]
@@ -294,6 +308,8 @@ fn client_request_encoding_is_stable() {
           808080808020000c0701
         Login b50702000f00000000000000b55569b44879eb0d
           808080808020000d03616461027077
+        Relay b50702000a000000000000008b8103fbb38eb860
+          808080808020000e0201
     ";
     check(&requests(), expected);
 }

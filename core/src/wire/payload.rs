@@ -220,6 +220,7 @@ impl<P> Body<P> {
             Body::Unwatch => Body::Unwatch,
             Body::Admin(ref admin) => Body::Admin(admin.clone()),
             Body::Login(ref credentials) => Body::Login(credentials.clone()),
+            Body::Relay { to, ref request } => Body::Relay { to, request: request.clone() },
         })
     }
 }

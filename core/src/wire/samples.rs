@@ -153,6 +153,10 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ChangeAnswer { nonce: request_id, refusal: Some("n2 does not answer".into()) },
         PeerMessage::Survey(SurveyMessage::Question { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
         PeerMessage::Survey(SurveyMessage::Answer { number: 7, part: Some(vec![1, 2]) }.into()),
+        PeerMessage::Survey(
+            SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
+        ),
+        PeerMessage::Survey(SurveyMessage::Response { number: 7, response: vec![1, 2] }.into()),
     ]
 }
 
@@ -202,6 +206,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
             tag,
             Body::Login(Box::new(crate::Credentials { user: "ada".into(), password: "pw".into() })),
         ),
+        ClientRequest::new(tag, Admin::Report.at(NodeId(2))),
     ]
 }
 

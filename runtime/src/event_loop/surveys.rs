@@ -41,7 +41,7 @@ impl Question {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Passes an input to the node or to the surveys.
+    /// Passes an input to the node, the surveys or the relays.
     #[inline]
     pub(super) fn feed(&mut self, input: Input) {
         let now = self.clock.tick();
@@ -56,6 +56,15 @@ impl<S: Service> EventLoop<S> {
                 request: ClientRequest { tag, caller, body: Body::Admin(Admin::Survey(topic)) },
             } if topic != Topic::Overview => {
                 self.admit_survey(now, SurveyRequest { connection, tag, topic, caller });
+            }
+            Input::Client { connection, request: ClientRequest { tag, caller, body: Body::Relay { to, request } } }
+                if self.may_relay(to, &caller, &request) =>
+            {
+                self.relay(now, (connection, tag), to, caller, *request)
+            }
+            Input::Link { peer, .. } => {
+                self.relays.abandon(|relay| relay.to == peer, &mut self.state.out);
+                self.node.step(now, input, &mut self.state.out);
             }
             input => self.node.step(now, input, &mut self.state.out),
         }
@@ -109,7 +118,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    fn send_survey(&mut self, to: NodeId, message: SurveyMessage) {
+    pub(super) fn send_survey(&mut self, to: NodeId, message: SurveyMessage) {
         if to == self.node.id() {
             self.receive_survey(to, message);
         } else {
@@ -128,6 +137,10 @@ impl<S: Service> EventLoop<S> {
                     self.workers.list_connections(&sender);
                 }
                 self.questions.push_back(Question { from, number, topic, caller, connections, lists });
+            }
+            SurveyMessage::Request { number, caller, request } => self.serve_relayed(from, number, caller, request),
+            SurveyMessage::Response { number, response } => {
+                self.state.out.extend(self.relays.finish(from, number, &response))
             }
             SurveyMessage::Answer { number, part } => {
                 self.surveys.record(number, from, part.ok_or(Silence::StaleRights));

@@ -383,7 +383,9 @@ fn script_line(output: &ClientOutput) -> String {
             Body::WatchCredit { credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
             Body::Inquire { request } => format!("{endpoint} <- inquire {request}"),
             Body::Unwatch => format!("{endpoint} <- unwatch ({tag})"),
-            Body::Admin(_) | Body::Login(_) => unreachable!("this client sends no admin or login requests"),
+            Body::Admin(_) | Body::Relay { .. } | Body::Login(_) => {
+                unreachable!("this client sends no admin or login requests")
+            }
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {

@@ -61,10 +61,10 @@ kinds! {
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // the disk that it replaces has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
-    // `Login` is not a goal: the driver handles it, so it never reaches a node.
+    // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
         Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
-    } never { Login };
+    } never { Login Relay };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster

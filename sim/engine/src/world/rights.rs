@@ -49,6 +49,7 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
         Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
         Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),
         Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Action::Use(Right::Operate),
+        Body::Relay { .. } => unreachable!("simulated operators reach every member"),
         Body::Hello | Body::Members | Body::Login(_) => return None,
         Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => return None,
     })
