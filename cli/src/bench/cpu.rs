@@ -5,7 +5,7 @@
 //! time is reported as unknown.
 
 use crate::options::client_tls::{at, tls};
-use iosdb_client::driver::{ask, find_cluster};
+use iosdb_client::driver::{Race, ask, find_cluster};
 use iosdb_core::{
     ClusterId, Span,
     message::{Body, ClientRequest, ClientResponse},
@@ -54,7 +54,8 @@ impl Servers {
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
         let cluster = find_cluster(endpoints, tls().as_ref(), QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
-        let reported = cluster.and_then(|cluster| addresses.iter().find_map(|address| ask_members(cluster, *address)));
+        let ask = move |endpoint: &str| ask_members(cluster?, resolve(endpoint)?);
+        let reported = Race::new(endpoints.to_vec(), ask).find_map(|(_, addresses)| addresses);
         if let Some(reported) = reported {
             addresses = reported;
         }

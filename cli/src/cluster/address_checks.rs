@@ -3,7 +3,7 @@
 use crate::{options::client_tls::at, process::output::notice};
 use iosdb_client::{
     MemberError, WrongPort,
-    driver::{AskError, ask},
+    driver::{AskError, Race, ask},
 };
 use iosdb_config::ClusterFile;
 use iosdb_core::{
@@ -12,6 +12,8 @@ use iosdb_core::{
 };
 use iosdb_net::names::Address;
 use std::{
+    cell::LazyCell,
+    collections::BTreeSet,
     io,
     net::{IpAddr, UdpSocket},
     time::Duration,
@@ -19,6 +21,8 @@ use std::{
 
 /// Timeout for name resolution, and for probing an address.
 const TIMEOUT: Span = Span::secs(2);
+/// How long members get to answer at their own addresses, to show that this machine is in their network.
+const NEIGHBOUR_TIMEOUT: Span = Span::millis(500);
 
 fn resolve(address: &str) -> io::Result<IpAddr> {
     Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
@@ -79,6 +83,7 @@ impl Port {
 /// Probes every address that a change introduces. The error explains why an address is unusable.
 pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
+    let can_probe = LazyCell::new(|| is_in_network_of(roster));
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
         let current = roster.voters.get(id);
         for port in PORTS {
@@ -89,12 +94,33 @@ pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
                 .find(|other| **other != port && other.address_in(addresses) == Some(address))
             {
                 Some(other) => Err(format!("{id} would use it as its `{}` address too", other.key())),
+                None if !*can_probe => {
+                    notice(format_args!("warning: {address} is not probed: the members' addresses do not work here"));
+                    if matches!(Address::from(address.as_str()), Address::Fixed(_)) {
+                        check_host(roster, *id, port, address)
+                    } else {
+                        Ok(())
+                    }
+                }
                 None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
             };
             checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
         }
     }
     Ok(())
+}
+
+/// Whether addresses mean the same here as to the members. Behind a forwarded port or a balancer they do not. One
+/// answer among many is no proof, because a forwarded port may have the address of its member.
+fn is_in_network_of(roster: &Roster) -> bool {
+    let addresses: BTreeSet<String> = roster.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
+    let ours = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
+    let mut race = Race::new(addresses, move |address| {
+        let answer = ask(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
+        matches!(answer, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|it| it.id) == ours)
+    });
+    race.finish_within(NEIGHBOUR_TIMEOUT);
+    race.filter(|(_, is_member)| *is_member).nth(usize::from(roster.voters.len() > 2)).is_some()
 }
 
 fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {

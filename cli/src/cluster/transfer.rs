@@ -1,20 +1,19 @@
 //! `ios transfer`: transfers leadership to another member.
 
 use crate::{
-    connection::leader,
+    connection::leader::{self, Leader},
     exit::{CommandError, Exit},
-    options::{Format, Global, client_tls::at},
+    options::{Format, Global},
     process::output::line,
 };
-use iosdb_client::driver::ask;
 use iosdb_core::{
     NodeId,
-    message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
+    message::{Admin, ClientResponse, Refusal},
 };
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
-    match leader::command(global, &ClientRequest::new(0, Admin::Transfer { to }))? {
-        (endpoint, ClientResponse::Done { .. }) => print(new_leader(&endpoint, global), global),
+    match leader::command(global, &Admin::Transfer { to })? {
+        (old, ClientResponse::Done { .. }) => print(successor(old), global),
         (_, ClientResponse::Refused { refusal: Refusal::Deposed { .. }, .. }) => {
             let why = "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
             Err(CommandError::new(Exit::Unknown, why))
@@ -22,8 +21,8 @@ pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
         (_, ClientResponse::Refused { refusal, .. }) => {
             Err(CommandError::new(Exit::NotDone, format!("not done: {refusal}")))
         }
-        (endpoint, _) => {
-            Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {endpoint} gave an unexpected answer")))
+        (Leader { node, .. }, _) => {
+            Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {node} gave an unexpected answer")))
         }
     }
 }
@@ -38,10 +37,9 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> 
     Ok(Exit::Ok)
 }
 
-/// Asks the member at `endpoint` who leads now.
-fn new_leader(endpoint: &str, global: &Global) -> Option<NodeId> {
-    match ask(at(endpoint), &ClientRequest::new(0, Body::Hello), global.timeout).ok()? {
-        ClientResponse::Welcome { leader, .. } => leader,
+fn successor(mut old: Leader) -> Option<NodeId> {
+    match old.ask(Admin::Status).ok()? {
+        ClientResponse::Status { status, .. } => status.leader,
         _ => None,
     }
 }

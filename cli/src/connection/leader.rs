@@ -1,4 +1,4 @@
-//! Sends admin commands that only the leader can execute. The members are tried in turn until the leader is found.
+//! Sends admin commands that only the leader can execute. Any member that knows the leader relays them.
 //!
 //! Even if the endpoints belong to different clusters, the command goes to members of only one cluster.
 
@@ -12,11 +12,11 @@ use crate::{
 };
 use iosdb_client::{
     MemberError, MemberErrors, Unreachable,
-    driver::{AskError, ask, ask_member, find_cluster},
+    driver::{AskError, DirectConnection, Race, find_cluster},
 };
 use iosdb_core::{
-    NodeId,
-    message::{Body, ClientRequest, ClientResponse, Refusal},
+    NodeId, Span,
+    message::{Admin, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::Clock;
 use std::time::Duration;
@@ -24,51 +24,69 @@ use std::time::Duration;
 /// The pause before the members are asked again during an election.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends `request` to the leader. Returns the leader's endpoint and its answer. While members answer but none leads,
-/// the search is repeated until the timeout. That is safe, because a refused request has no effect.
-pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
-    let mut clock = Clock::default();
-    let deadline = clock.now() + global.timeout;
+/// The member that is taken for the leader, and a connection through which it answers.
+pub struct Leader {
+    pub node: NodeId,
+    connection: DirectConnection,
+}
+
+impl Leader {
+    /// Asks this member, and then through it the leader that it names.
+    fn follow_and_ask(&mut self, request: &Admin) -> Result<ClientResponse, AskError> {
+        match self.ask(request.clone())? {
+            ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(leader) }, .. } => {
+                self.node = leader;
+                self.ask(request.clone())
+            }
+            response => Ok(response),
+        }
+    }
+
+    pub fn ask(&mut self, request: Admin) -> Result<ClientResponse, AskError> {
+        self.connection.ask(&ClientRequest::new(0, request.at(self.node)))
+    }
+}
+
+/// Sends `request` to the leader, and returns its answer. While members answer but none leads, the search is repeated
+/// until the timeout. That is safe, because a refused request has no effect.
+pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientResponse), CommandError> {
+    let (mut clock, timeout) = (Clock::default(), global.timeout);
+    let started = clock.now();
     let not_found = |why: Unreachable| CommandError::unreachable("no leader was found; ", why);
-    let mut candidates = endpoints(global)?;
-    let cluster = find_cluster(&candidates, tls().as_ref(), global.timeout).map_err(not_found)?;
+    let endpoints = endpoints(global)?;
+    let cluster = find_cluster(&endpoints, tls().as_ref(), timeout).map_err(not_found)?;
+    let find = move |endpoint: &str| {
+        DirectConnection::identify(cluster, &at(endpoint), timeout)
+            .map(|(connection, node)| Leader { node, connection })
+    };
     loop {
-        let (mut errors, mut has_answer) = (MemberErrors::default(), false);
-        // Each candidate that was tried has left one error.
-        while let Some(endpoint) = candidates.get(errors.0.len()).cloned() {
-            match ask_member(cluster, at(endpoint.as_str()), request, global.timeout) {
-                Ok(ClientResponse::Refused {
-                    refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady),
-                    ..
-                }) => {
-                    if let Refusal::NotLeader { leader: Some(leader) } = refusal {
-                        let address = client_address(&endpoint, leader, global);
-                        candidates.extend(address.filter(|address| !candidates.contains(address)));
-                    }
-                    has_answer = true;
-                    errors.push(&endpoint, MemberError::Refused(refusal));
+        let (mut errors, mut race) = (MemberErrors::default(), Race::new(endpoints.clone(), find));
+        let is_refusal = |error: &MemberError| matches!(error, MemberError::Refused(_));
+        while let Some((endpoint, found)) = race.next() {
+            let error = match found.map(|mut leader| (leader.follow_and_ask(request), leader)) {
+                Ok((Ok(ClientResponse::Refused { refusal, .. }), _))
+                    if matches!(refusal, Refusal::NotLeader { .. } | Refusal::NotReady) =>
+                {
+                    MemberError::Refused(refusal)
                 }
-                Ok(response) => return Ok((endpoint, response)),
-                Err(AskError::NotDelivered(error)) => errors.push(&endpoint, error),
+                Ok((Ok(response), leader)) => return Ok((leader, response)),
+                Err(error) | Ok((Err(AskError::NotDelivered(error)), _)) => error,
                 // The command may have taken effect, so it is not retried: another member could execute it again.
-                Err(AskError::NoAnswer(error)) => {
+                Ok((Err(AskError::NoAnswer(error)), _)) => {
                     let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
                     return Err(CommandError::new(Exit::Unknown, why));
                 }
+            };
+            if is_refusal(&error) {
+                // The longer this member knows no leader, the longer it pays to wait for the others.
+                race.finish_within(Span(clock.now().since(started).0 / 4) + RETRY_INTERVAL.into());
             }
+            errors.push(&endpoint, error);
         }
-        if !has_answer || clock.now() >= deadline {
+        if !errors.errors().any(is_refusal) || clock.now() >= started + timeout {
             return Err(not_found(errors.into()));
         }
         #[expect(clippy::disallowed_methods, reason = "a command that only waits for an election")]
         std::thread::sleep(RETRY_INTERVAL);
-    }
-}
-
-/// The client address of `node`, as the member at `endpoint` knows it.
-fn client_address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
-    match ask(at(endpoint), &ClientRequest::new(0, Body::Members), global.timeout).ok()? {
-        ClientResponse::Members { mut members, .. } => members.remove(&node),
-        _ => None,
     }
 }

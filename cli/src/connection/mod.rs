@@ -10,7 +10,10 @@ use crate::{
         client_tls::{at, tls},
     },
 };
-use iosdb_client::{LeaseId, MemberError, MemberErrors, Store, driver::ask};
+use iosdb_client::{
+    LeaseId, MemberError, MemberErrors, Store,
+    driver::{Race, ask},
+};
 use iosdb_config::{ClusterFile, ConfigError};
 use iosdb_core::{
     Span,
@@ -88,12 +91,12 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
 
 /// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
-    let permanent_error = |endpoint: &String| {
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
-        let error = MemberError::from(answer.err()?);
-        error.is_permanent().then(|| (endpoint.clone(), error))
+    let permanent_error = |endpoint: &str| {
+        let answer = ask(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
+        answer.err().map(MemberError::from).filter(MemberError::is_permanent)
     };
-    let errors = endpoints.iter().map(permanent_error).collect::<Option<_>>();
+    let probes = Race::new(endpoints.to_vec(), permanent_error);
+    let errors = probes.map(|(endpoint, error)| Some((endpoint, error?))).collect::<Option<_>>();
     errors.map_or(Ok(()), |errors| Err(CommandError::misconfigured(&MemberErrors(errors))))
 }
 

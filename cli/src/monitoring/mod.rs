@@ -5,3 +5,18 @@ pub mod health;
 pub mod security_checks;
 pub mod status;
 pub mod usage;
+
+use crate::{connection::endpoints, exit::CommandError, options::Global, process::output::notice};
+use iosdb_operator::members::PolledMember;
+
+/// Names the given endpoints that do not work here although their members do. That is no problem of the cluster.
+fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), CommandError> {
+    for member @ PolledMember { endpoint, through, .. } in members {
+        if let Some(through) = through.as_ref().filter(|through| *through != endpoint)
+            && endpoints(global)?.contains(endpoint)
+        {
+            notice(format_args!("{} was asked through {through}: {endpoint} does not answer from here", member.name()));
+        }
+    }
+    Ok(())
+}

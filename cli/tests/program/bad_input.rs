@@ -273,7 +273,15 @@ fn unanswered_transfer_is_not_retried() {
         assert_eq!(fake_member.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
-    assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the other member must get no connection");
+    // On a busy machine, the other member is asked who it is while the first one is slow to say so.
+    while let Ok((mut socket, _)) = other.accept() {
+        let (mut sent, mut reader) = (Vec::new(), FrameReader::<ClientRequest>::default());
+        socket.read_to_end(&mut sent).unwrap();
+        let mut bytes = &sent[..];
+        while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+            assert_eq!(request.body, Body::Members, "the other member must get no command");
+        }
+    }
     assert_refused(
         &["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"],
         6,

@@ -1,7 +1,7 @@
 //! One endpoint is enough: a client that knows a single follower finds the leader. The client keeps working when that
-//! follower or the leader dies.
+//! follower or the leader dies. It also works if that endpoint is the only address that it can reach.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
+use crate::fixture::{Cluster, IOS, assert_success, clean, eventually, members::join};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Span,
@@ -9,7 +9,12 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_store::{Operation, encode};
-use std::process::{Command, Output};
+use std::{
+    io,
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    process::{Command, Output},
+    thread,
+};
 
 /// The ids of a follower and of the leader.
 fn follower_and_leader(cluster: &Cluster) -> (u8, u8) {
@@ -53,4 +58,51 @@ fn client_survives_a_failover_and_the_loss_of_its_only_endpoint() {
     eventually("the first leader is back", || cluster.status(leader).is_some_and(|status| status.leader.is_some()));
     cluster.kill(follower);
     put("without the only configured endpoint");
+}
+
+/// Passes each connection to the next of `targets`, and closes it if that one is down.
+fn balancer(targets: Vec<SocketAddr>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for (near, target) in listener.incoming().flatten().zip(targets.iter().cycle()) {
+            let Ok(far) = TcpStream::connect(target) else { continue };
+            for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+                thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn commands_work_although_no_stored_address_does() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    let learner = join(&mut cluster);
+    let [at_learner, at_any] =
+        [&[learner][..], &[0, 1, 2]].map(|ids| balancer(ids.iter().map(|id| cluster.client_address(*id)).collect()));
+    let folder = cluster.root.path().to_owned();
+    let run = |endpoint: &str, line: &str| {
+        let mut command = Command::new(IOS);
+        clean(&mut command);
+        command.current_dir(&folder).args(["--timeout", "15s", "--endpoints", endpoint]);
+        let output = command.args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(run(&at_any, "health --wait").matches(" healthy").count(), 4);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    for (id, address) in [&silent.local_addr().unwrap().to_string(), "127.0.0.1:1", "127.0.0.1:2"].iter().enumerate() {
+        run(&at_any, &format!("member move {id} --client {address} --force"));
+    }
+    for endpoint in [&at_learner, &at_any] {
+        for line in ["incr n", "get n", "lock l -- true", "backup .", "export", "top --once", "member ls", "transfer"] {
+            run(endpoint, line);
+        }
+    }
+    run(&at_learner, &format!("member add {learner}"));
+    cluster.kill(cluster.leader());
+    assert_eq!(run(&at_any, "incr n"), "3\n");
+    run(&at_any, "cluster set window=7");
 }

@@ -181,6 +181,7 @@ pub(crate) struct Copied {
 /// A member that can provide a snapshot.
 struct Source {
     endpoint: String,
+    is_relayed: bool,
     status: Status,
 }
 
@@ -224,14 +225,16 @@ pub(crate) fn copy_from_any_source(job: &Job, destination: Destination<'_>) -> R
     let deadline = clock.now() + job.cluster.timeout;
     let mut errors = MemberErrors::default();
     loop {
-        for source in sources(job, cluster, revision)? {
+        // The members' own addresses may lead nowhere from here, so they are tried only after the given ones.
+        let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < job.cluster.timeout;
+        for source in sources(job, cluster, revision, tries_all)? {
             match copy_from(job, cluster, &source, (destination, &mut writer)) {
                 Ok(copied) => return Ok(copied),
                 Err(CopyError::File(error)) => return Err(error),
                 Err(CopyError::Member(error)) => errors.push(&source.name(), error),
             }
         }
-        if errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline {
+        if tries_all && (errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline) {
             errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
             return Err(match errors.0.is_empty() {
                 true => BackupError::NoSource(revision),
@@ -250,18 +253,22 @@ fn current_revision(job: &Job) -> Result<Revision, BackupError> {
     }
 }
 
-/// The members that have reached `revision`. The leader comes last, and the others are sorted by descending applied
-/// index.
-fn sources(job: &Job, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, BackupError> {
-    let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
-    let members = members::ask_all(&job.cluster)?;
+/// The members that have reached `revision`. Those that have answered directly come first. Among them the leader comes
+/// last, and the others are sorted by descending applied index.
+fn sources(job: &Job, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, BackupError> {
+    let source = |PolledMember { endpoint, through, answer, .. }| {
+        Some(Source { endpoint, is_relayed: through.is_some(), status: answer.ok()?.status })
+    };
+    let members = if tries_all { members::ask_all(&job.cluster)? } else { members::ask_reachable(&job.cluster)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
     if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
         return Err(BackupError::Denied(why.clone()));
     }
     let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
-    sources.sort_by_key(|source| (source.status.role == Role::Leader, Reverse(source.status.applied)));
+    sources.retain(|source| tries_all || !source.is_relayed);
+    sources
+        .sort_by_key(|source| (source.is_relayed, source.status.role == Role::Leader, Reverse(source.status.applied)));
     Ok(sources)
 }
 
@@ -276,7 +283,7 @@ fn copy_from(
     let mut copy =
         SnapshotCopy::begin(cluster, job.cluster.at(&source.endpoint), source.status.applied, job.cluster.timeout)?;
     let snapshot = copy.snapshot();
-    let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
+    let head = Head::new(cluster, copy.node, unix_ns(), snapshot.revision, snapshot.seal.index);
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,

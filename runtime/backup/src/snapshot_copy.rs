@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use iosdb_client::driver::{DirectConnection, Target};
 use iosdb_core::{
-    ClusterId, Index, Span,
+    ClusterId, Index, NodeId, Span,
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
 };
@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct SnapshotCopy {
     connection: DirectConnection,
+    pub node: NodeId,
     /// The timeout, which restarts whenever the copy makes progress.
     timeout: Span,
     snapshot: DurableSnapshot,
@@ -29,7 +30,7 @@ pub struct SnapshotCopy {
 impl SnapshotCopy {
     /// Connects to `member`, and waits until it has a snapshot that covers `min_index`.
     pub fn begin(cluster: ClusterId, member: Target, min_index: Index, timeout: Span) -> io::Result<SnapshotCopy> {
-        let mut connection = DirectConnection::to_member(cluster, &member, timeout).map_err(io::Error::other)?;
+        let (mut connection, node) = DirectConnection::identify(cluster, &member, timeout).map_err(io::Error::other)?;
         let mut last_written = None;
         loop {
             match connection
@@ -37,7 +38,14 @@ impl SnapshotCopy {
                 .map_err(io::Error::other)?
             {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                    return Ok(Self { connection, timeout, snapshot: *snapshot, received_blocks: 0, checksum: 0 });
+                    return Ok(Self {
+                        connection,
+                        node,
+                        timeout,
+                        snapshot: *snapshot,
+                        received_blocks: 0,
+                        checksum: 0,
+                    });
                 }
                 // The number of bytes that the member has written has changed, so its snapshot makes progress.
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {

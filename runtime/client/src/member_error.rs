@@ -67,6 +67,15 @@ impl MemberError {
         matches!(self, Self::WrongPort(_) | Self::Tls(_) | Self::TlsRequired | Self::PasswordNeedsTls)
     }
 
+    /// Whether a connection was accepted and then closed, as a balancer does whose chosen member is down.
+    pub(crate) fn is_hang_up(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
+        match self {
+            Self::Io(error) => matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected),
+            _ => matches!(self, Self::Closed),
+        }
+    }
+
     /// Whether authentication or authorization has failed.
     pub fn is_denial(&self) -> bool {
         matches!(self, Self::Refused(Refusal::Denied(_)))

@@ -5,12 +5,12 @@
 use crate::{
     Tls,
     addresses::parse_addresses,
-    driver::{AskError, Target, ask_member, find_cluster},
+    driver::{AskError, DirectConnection, Race, Target, ask_member, find_cluster},
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
     Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Span, Time,
-    message::{Admin, ClientRequest, ClientResponse, Refusal},
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::Clock;
 use std::{collections::VecDeque, time::Duration};
@@ -19,6 +19,7 @@ use std::{collections::VecDeque, time::Duration};
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for reading the roster from one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
+const PATIENCE_MIN: Span = Span::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
 
@@ -70,11 +71,13 @@ pub struct EditOutcome {
 pub struct Operator {
     cluster: ClusterId,
     tls: Option<Tls>,
-    /// The addresses passed to `connect`, and the client addresses of all known members. The address of the leader
-    /// that was last found is first.
+    /// The addresses passed to `connect`, and the client addresses of all known members. The address through which
+    /// the leader was last found is first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
     errors: MemberErrors,
+    /// How long to wait for other addresses once a member without a leader has answered. It doubles until one is found.
+    patience: Span,
     clock: Clock,
     timeout: Span,
     /// When the current change times out.
@@ -103,6 +106,7 @@ impl Operator {
             tls,
             endpoints: endpoints.into(),
             errors: MemberErrors::default(),
+            patience: PATIENCE_MIN,
             clock,
             timeout,
             deadline: Time::ZERO,
@@ -115,17 +119,19 @@ impl Operator {
 
     /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
-        let (mut newest, mut index): (Option<Roster>, usize) = (None, 0);
+        let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Roster>);
+        let ask = move |endpoint: &str| roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() });
+        let mut race = Race::new(self.endpoints.clone(), ask.clone());
         self.errors.0.clear();
-        while let Some(endpoint) = self.endpoints.get(index).cloned() {
-            index += 1;
-            let roster = match self.roster_at(&endpoint) {
+        while let Some((endpoint, answer)) = race.next() {
+            let roster = match answer {
                 Ok(roster) => roster,
                 Err(why) => {
                     self.errors.push(&endpoint, why);
                     continue;
                 }
             };
+            let known_count = self.endpoints.len();
             for address in roster.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
                 if !self.endpoints.contains(address) {
                     self.endpoints.push_back(address.clone());
@@ -133,19 +139,17 @@ impl Operator {
             }
             let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
             if is_from_leader(&roster) && !is_outdated {
-                self.endpoints.rotate_left(index - 1);
+                self.endpoints.retain(|other| *other != endpoint);
+                self.endpoints.push_front(endpoint);
+                self.patience = PATIENCE_MIN;
                 return Ok(roster);
             }
             newest = if is_outdated { newest } else { Some(roster) };
+            self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), ask.clone()));
+            race.finish_within(self.patience);
         }
+        self.patience = self.patience.times(2).min(ROSTER_TIMEOUT);
         newest.ok_or_else(|| ChangeError::Unreachable(self.errors.clone().into()))
-    }
-
-    fn roster_at(&self, endpoint: &str) -> Result<Roster, MemberError> {
-        match ask_member(self.cluster, self.target(endpoint), &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT)? {
-            ClientResponse::Roster { roster, .. } => Ok(*roster),
-            other => Err(MemberError::from_response(other)),
-        }
     }
 
     /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
@@ -198,8 +202,8 @@ impl Operator {
     /// Asks the leader that reported `roster` to propose the change. Fails only if the change was certainly not
     /// proposed.
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), ChangeError> {
-        match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
-        {
+        let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
+        match self.ask_leader(&ClientRequest::new(0, request.at(roster.node))) {
             Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => {
                 Err(ChangeError::Refused(refusal))
             }
@@ -257,6 +261,18 @@ impl Operator {
         std::thread::sleep(RETRY_INTERVAL);
         self.clock.now() < self.deadline
     }
+}
+
+/// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
+fn roster_through(cluster: ClusterId, target: &Target) -> Result<Roster, MemberError> {
+    let mut connection = DirectConnection::to_member(cluster, target, ROSTER_TIMEOUT)?;
+    let mut ask = |body: Body| match connection.ask(&ClientRequest::new(0, body))? {
+        ClientResponse::Roster { roster, .. } => Ok(*roster),
+        other => Err(MemberError::from_response(other)),
+    };
+    let own = ask(Admin::Roster.into())?;
+    let relayed = own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Roster.at(leader)).ok());
+    Ok(relayed.filter(|roster| roster.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
 }
 
 fn is_from_leader(roster: &Roster) -> bool {

@@ -2,7 +2,7 @@
 
 use iosdb_client::{
     ChangeError, MemberError, MemberErrors, Operator, Tls,
-    driver::{Target, ask},
+    driver::{Race, Target, ask},
 };
 use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
 use iosdb_core::{
@@ -63,17 +63,21 @@ impl Cluster {
 
     /// Asks each member which configuration is in force, and returns the newest one.
     pub fn in_force(&self) -> Result<InForce, ClusterError> {
-        let mut errors = MemberErrors::default();
-        let answers = self.addresses()?.into_iter().filter_map(|endpoint| {
-            let error = match ask(self.at(&endpoint), &ClientRequest::new(0, Admin::Roster), self.timeout) {
-                Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
-                Ok(other) => MemberError::from_response(other),
-                Err(error) => error.into(),
-            };
-            errors.push(&endpoint, error);
-            None
-        });
-        let newest = answers.max_by_key(|answer| answer.epoch);
+        let (cluster, mut errors, mut answers) = (self.clone(), MemberErrors::default(), Vec::new());
+        let ask =
+            move |endpoint: &str| ask(cluster.at(endpoint), &ClientRequest::new(0, Admin::Roster), cluster.timeout);
+        let mut race = Race::new(self.addresses()?, ask);
+        while let Some((endpoint, answer)) = race.next() {
+            match answer {
+                Ok(ClientResponse::Roster { roster, .. }) => {
+                    answers.push(roster.in_force);
+                    race.finish_within(Self::PROBE_TIMEOUT);
+                }
+                Ok(other) => errors.push(&endpoint, MemberError::from_response(other)),
+                Err(error) => errors.push(&endpoint, error),
+            }
+        }
+        let newest = answers.into_iter().max_by_key(|answer| answer.epoch);
         newest.ok_or(ClusterError::NoAnswer(errors))
     }
 

@@ -12,7 +12,7 @@ use iosdb_client::{
 use iosdb_config::ConfigError;
 use iosdb_core::{
     Span,
-    message::{Body, ClientRequest, ClientResponse},
+    message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
@@ -191,7 +191,7 @@ fn pause(time: Duration) {
     let _ = timer.recv_timeout(time);
 }
 
-/// Opens and closes a session at the leader. Neither step changes any data, but both are committed like writes, so a
+/// Opens and closes a session. Neither step changes any data, but both are committed like writes, so a
 /// quorum must store them durably. Returns the duration of the first commit.
 fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Span) -> Result<Span, NoCommit> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
@@ -199,10 +199,20 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Span) -> Re
         return Err(why_no_leader(members));
     };
     let failed = |error| NoCommit::Leader { leader: leader.name(), error };
-    let address = leader.endpoint.as_str();
+    let register =
+        |address| (address, ask_member(id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout));
     let mut clock = Clock::default();
     let started = clock.now();
-    match ask_member(id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout) {
+    let (address, answer) = match register(leader.route()) {
+        // The member in between does not forward.
+        (_, Ok(ClientResponse::Refused { refusal: Refusal::NotLeader { leader: to }, .. }))
+            if leader.through.is_some() && to == leader.node =>
+        {
+            register(&leader.endpoint)
+        }
+        answered => answered,
+    };
+    match answer {
         Ok(ClientResponse::Registered { session, .. }) => {
             let latency = clock.now().since(started);
             // If closing fails, the session simply expires.

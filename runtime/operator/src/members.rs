@@ -3,7 +3,7 @@
 use crate::{Cluster, access::access_advice};
 use iosdb_client::{
     MemberError,
-    driver::{AskError, ask},
+    driver::{AskError, Race, ask},
 };
 use iosdb_config::{
     ClusterFile, ConfigError,
@@ -11,7 +11,7 @@ use iosdb_config::{
 };
 use iosdb_core::{
     ClusterId, Epoch, NodeId, NodeSet, Span, Time,
-    message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
+    message::{Admin, Body, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -25,11 +25,15 @@ use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
 /// The timeout per member, so that a hung member does not block the command.
 const REPORT_TIMEOUT: Span = Span::secs(2);
+/// How long the remaining endpoints get once all members have answered in some way.
+const STRAGGLER_TIMEOUT: Span = Span::millis(250);
 
 /// A member, or an address at which one is expected.
 pub struct PolledMember {
     /// The member's client address, as `host:port`.
     pub endpoint: String,
+    /// The endpoint of another member, if that has relayed the report. `endpoint` then may not work from here.
+    pub through: Option<String>,
     /// The member's id. If it did not answer, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
@@ -69,8 +73,8 @@ impl StartInfo {
         // Comparing host names is not enough, because two machines can have the same name. So this also tries to bind
         // a socket to the member's IP address, which succeeds only for a local address.
         let has_local_address =
-            names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_local = has_local_address && launch.machine == machine();
+            || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+        let is_local = launch.machine == machine() && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
         Self { launch: launch.clone(), is_local, is_blank }
     }
@@ -85,13 +89,52 @@ impl StartInfo {
     }
 }
 
-/// Asks all members for their reports: first at the endpoints of `cluster`, then at any other addresses
-/// found in those reports.
+/// Asks the endpoints of `cluster` for their reports, and through them the members that they have links to.
+pub fn ask_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
+    let (endpoints, own) = (cluster.addresses()?, cluster.clone());
+    let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::ask(endpoint.to_owned(), &own));
+    race.finish_within(Span::FOREVER);
+    let (mut members, mut asked) = (Vec::new(), BTreeSet::new());
+    while let Some((endpoint, member)) = race.next() {
+        if let (Ok(Report { status, client_addresses, .. }), None) = (&member.answer, &member.through) {
+            asked.insert((status.cluster, status.node));
+            for &node in status.reachable.iter().filter(|node| asked.insert((status.cluster, **node))) {
+                let (address, cluster) = (client_addresses.get(&node).unwrap_or(&endpoint).clone(), cluster.clone());
+                race.add(endpoint.clone(), move |through| PolledMember::ask_through(through, node, address, &cluster));
+            }
+        }
+        members.extend(Some(member).filter(|member| member.answer.is_ok() || member.through.is_none()));
+        let answered: BTreeSet<_> = members.iter().filter_map(PolledMember::identity).collect();
+        let is_complete =
+            |status: &Status| status.members.iter().all(|node| answered.contains(&(status.cluster, *node)));
+        if !answered.is_empty() && statuses(&members).all(is_complete) {
+            race.finish_within(STRAGGLER_TIMEOUT);
+        }
+    }
+    let (mut members, mut relayed): (Vec<_>, Vec<_>) = members.into_iter().partition(|it| it.through.is_none());
+    members.sort_by_key(|member| endpoints.iter().position(|endpoint| *endpoint == member.endpoint));
+    // A relayed report must not hide that the member turns this client away.
+    let is_turned_away = |member: &PolledMember| member.has_permanent_error() || member.access_error().is_some();
+    relayed.retain(|copy| {
+        !members.iter().any(|it| it.identity() == copy.identity() || it.endpoint == copy.endpoint && is_turned_away(it))
+    });
+    members.append(&mut relayed);
+    Ok(members)
+}
+
+/// Asks all members for their reports: first as [`ask_reachable`] does, then the missing ones at their own addresses.
 pub fn ask_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
-    let endpoints = cluster.addresses()?;
-    let mut members = ask_each(endpoints, cluster);
-    let more_endpoints = unasked_addresses(&members);
-    members.extend(ask_each(more_endpoints, cluster));
+    let mut members = ask_reachable(cluster)?;
+    let clusters: BTreeSet<ClusterId> = statuses(&members).filter_map(|status| status.cluster).collect();
+    for mut member in ask_each(unasked_addresses(&members), cluster) {
+        // On this machine, the address may lead to a cluster that the user has not asked about.
+        let found = member.status().and_then(|status| status.cluster);
+        if let Some(other) = found.filter(|found| !clusters.is_empty() && !clusters.contains(found)) {
+            (member.answer, member.node, member.is_connected) =
+                (Err(MemberError::OtherCluster(other).into()), None, false);
+        }
+        members.push(member);
+    }
     let known_addresses: Vec<(NodeId, String)> =
         addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
@@ -137,6 +180,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
         Some(PolledMember {
             endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
+            through: None,
             clock_offset_ns: answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
             answer,
             latency,
@@ -186,10 +230,19 @@ fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
 
 impl PolledMember {
     fn ask(endpoint: String, cluster: &Cluster) -> Self {
+        Self::ask_with(Admin::Report.into(), endpoint, cluster)
+    }
+
+    fn ask_through(through: &str, node: NodeId, endpoint: String, cluster: &Cluster) -> Self {
+        let relayed = Self::ask_with(Admin::Report.at(node), through.to_owned(), cluster);
+        Self { endpoint, through: Some(through.to_owned()), ..relayed }
+    }
+
+    fn ask_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
         let timeout = cluster.timeout.min(REPORT_TIMEOUT);
-        let answer = ask(cluster.at(&endpoint), &ClientRequest::new(1, Admin::Report), timeout);
+        let answer = ask(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
@@ -200,7 +253,7 @@ impl PolledMember {
         let midpoint_ns = started_ns + latency.0 / 2;
         let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, node, answer, latency, clock_offset_ns, is_connected, start: None }
+        Self { endpoint, through: None, node, answer, latency, clock_offset_ns, is_connected, start: None }
     }
 
     /// The error of the request to this member.
@@ -227,7 +280,18 @@ impl PolledMember {
 
     /// Asks this member for a fresh report.
     pub fn ask_again(&self, cluster: &Cluster) -> Self {
-        Self::ask(self.endpoint.clone(), cluster)
+        // The request names the member, because a balancer leads to another one each time.
+        let request = self.node.map_or(Admin::Report.into(), |node| Admin::Report.at(node));
+        Self::ask_with(request, self.route().to_owned(), cluster)
+    }
+
+    /// The address at which the report was obtained.
+    pub fn route(&self) -> &str {
+        self.through.as_ref().unwrap_or(&self.endpoint)
+    }
+
+    fn identity(&self) -> Option<(Option<ClusterId>, NodeId)> {
+        self.status().map(|status| (status.cluster, status.node))
     }
 
     /// The text " on its machine, NAME", to be appended to advice. Empty if the member runs on this machine.

@@ -70,6 +70,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     change(&mut report);
     PolledMember {
         endpoint: endpoint(id),
+        through: None,
         node: Some(NodeId(id)),
         answer: Ok(report),
         latency: Span::millis(1),
@@ -83,6 +84,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
 pub fn silent(id: u8) -> PolledMember {
     PolledMember {
         endpoint: endpoint(id),
+        through: None,
         node: Some(NodeId(id)),
         answer: Err(iosdb_client::MemberError::from(std::io::Error::other("refused")).into()),
         latency: Span::ZERO,

@@ -150,7 +150,7 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
         Body::Hello | Body::Members | Body::Inquire { .. } | Body::Admin(Admin::Status | Admin::Report)
-    )
+    ) || matches!(&request.body, Body::Relay { request, .. } if matches!(**request, Admin::Status | Admin::Report))
 }
 
 /// Answers a client of another version with an arbitrary frame, whose head tells the client this member's version.

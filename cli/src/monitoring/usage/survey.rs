@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_client::{
     MemberError, MemberErrors, Unreachable,
-    driver::{DirectConnection, find_cluster},
+    driver::{DirectConnection, Race, find_cluster},
 };
 use iosdb_core::{
     ClusterId, Span,
@@ -23,10 +23,10 @@ use serde_json::{Value, json};
 
 pub struct Surveyor {
     cluster: ClusterId,
-    /// The given addresses, and those that members have reported. The first address in the list is in use.
+    /// The given addresses, and those that members have reported.
     endpoints: Vec<String>,
     /// The connection stays open between surveys, so that `ios top` does not log in again for each redraw.
-    connection: Option<DirectConnection>,
+    connection: Option<(String, DirectConnection)>,
     timeout: Span,
 }
 
@@ -38,40 +38,32 @@ impl Surveyor {
     }
 
     pub fn ask<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
-        let mut errors = MemberErrors::default();
-        while errors.0.len() < self.endpoints.len() {
-            let why = match self.log_in_and_ask(topic) {
-                Ok(ClientResponse::Survey { payload, .. }) => {
+        let (cluster, timeout, mut errors) = (self.cluster, self.timeout, MemberErrors::default());
+        let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &at(endpoint), timeout);
+        let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
+        for (endpoint, connection) in open.into_iter().chain(Race::new(self.endpoints.clone(), connect)) {
+            match connection.and_then(|mut connection| Ok((self.ask_on(&mut connection, topic)?, connection))) {
+                Ok((ClientResponse::Survey { payload, .. }, connection)) => {
+                    self.connection = Some((endpoint, connection));
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
                 }
-                Ok(ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
+                Ok((ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }, _)) => {
                     return Err(CommandError::new(Exit::NotDone, format!("not done: {denial}")));
                 }
-                Ok(other) => MemberError::from_response(other),
-                Err(error) => error,
-            };
-            errors.push(&self.endpoints[0], why);
-            self.connection = None;
-            self.endpoints.rotate_left(1);
+                Ok((other, _)) => errors.push(&endpoint, MemberError::from_response(other)),
+                Err(error) => errors.push(&endpoint, error),
+            }
         }
         Err(no_member(errors))
     }
 
-    fn log_in_and_ask(&mut self, topic: Topic) -> Result<ClientResponse, MemberError> {
-        let connection = self.connection.take().map_or_else(|| self.connect(), Ok)?;
-        let connection = self.connection.insert(connection);
+    fn ask_on(&mut self, connection: &mut DirectConnection, topic: Topic) -> Result<ClientResponse, MemberError> {
         connection.set_timeout(self.timeout);
-        Ok(connection.ask(&ClientRequest::new(0, Admin::Survey(topic)))?)
-    }
-
-    fn connect(&mut self) -> Result<DirectConnection, MemberError> {
-        let mut connection = DirectConnection::to_member(self.cluster, &at(self.endpoints[0].as_str()), self.timeout)?;
-        if let ClientResponse::Members { members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
-            let new_endpoints: Vec<_> =
-                members.into_values().filter(|address| !self.endpoints.contains(address)).collect();
-            self.endpoints.splice(1..1, new_endpoints);
+        if let ClientResponse::Members { mut members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
+            members.retain(|_, address| !self.endpoints.contains(address));
+            self.endpoints.extend(members.into_values());
         }
-        Ok(connection)
+        Ok(connection.ask(&ClientRequest::new(0, Admin::Survey(topic)))?)
     }
 }
 

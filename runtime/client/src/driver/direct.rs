@@ -1,14 +1,16 @@
-//! Sends a single request to one node over a new connection, without a session or retries.
+//! Sends a single request to one node over a new connection, without a session. A request that changes something is
+//! never repeated.
 //!
 //! [`ask`] accepts an answer from any node. Commands that change something use [`ask_member`], which first checks that
 //! the node belongs to the intended cluster.
 
+use super::Race;
 use crate::{
     Tls,
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Caller, ClusterId, Span, Time,
+    Caller, ClusterId, NodeId, Span, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     rights::Need,
@@ -26,6 +28,8 @@ use std::{
 
 /// How long [`find_cluster`] waits for each node to report its cluster.
 const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
+/// How often a new connection is made after a hang-up, so that a balancer can choose another member.
+const RECONNECTS_MAX: usize = 8;
 
 /// A node's client address, and how to connect to it. Converting an address with `From` gives a target without TLS.
 #[derive(Clone, Debug)]
@@ -58,7 +62,32 @@ pub fn ask_report(target: impl Into<Target>, timeout: Span) -> Result<Report, Me
 
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    DirectConnection::open(&target.into(), timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(request)
+    let target = target.into();
+    let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Roster);
+    let may_repeat = match &request.body {
+        Body::Admin(admin) => is_query(admin),
+        Body::Relay { request, .. } => is_query(request),
+        body => matches!(body, Body::Hello | Body::Members),
+    };
+    let attempt =
+        |timeout| DirectConnection::open(&target, timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(request);
+    reconnecting(timeout, attempt, |error| {
+        may_repeat && matches!(error, AskError::NoAnswer(error) if error.is_hang_up())
+    })
+}
+
+/// Calls `attempt` with the remaining time, and again if it fails with a hang-up.
+fn reconnecting<T, E>(
+    timeout: Span,
+    attempt: impl Fn(Span) -> Result<T, E>,
+    is_hang_up: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let mut clock = Clock::default();
+    let deadline = clock.now() + timeout;
+    (0..RECONNECTS_MAX).fold(attempt(timeout), |result, _| match result {
+        Err(error) if is_hang_up(&error) && clock.now() < deadline => attempt(deadline.since(clock.now())),
+        result => result,
+    })
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -74,13 +103,13 @@ pub fn ask_member(
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
 /// says which address belongs to which cluster, or why no node answers.
 pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
-    let mut clock = Clock::default();
-    let deadline = clock.now() + timeout;
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), MemberErrors::default());
-    for address in addresses {
-        let time_left = deadline.since(clock.now()).min(FIND_CLUSTER_TIMEOUT);
-        let target = Target { address: address.as_str().into(), tls: tls.cloned() };
-        match ask(target, &ClientRequest::new(0, Body::Members), time_left) {
+    let (tls, timeout) = (tls.cloned(), timeout.min(FIND_CLUSTER_TIMEOUT));
+    let identify = move |address: &str| {
+        ask(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
+    };
+    for (ref address, answer) in Race::new(addresses.to_vec(), identify) {
+        match answer {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
                 choice.record_response(address, node, cluster, &members)
             }
@@ -109,12 +138,22 @@ pub struct DirectConnection {
 impl DirectConnection {
     /// Connects to a node. Fails unless the node belongs to `cluster`.
     pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Self, MemberError> {
-        let mut connection = Self::open(target, timeout)?;
-        match connection.handshake()? {
-            ClientResponse::Members { cluster: Some(actual), .. } if actual.id == cluster => Ok(connection),
-            ClientResponse::Members { cluster: Some(actual), .. } => Err(MemberError::OtherCluster(actual.id)),
-            _ => Err(MemberError::NoCluster),
-        }
+        Self::identify(cluster, target, timeout).map(|(connection, _)| connection)
+    }
+
+    /// Like [`DirectConnection::to_member`], and also returns who has answered. Behind a balancer, that varies.
+    pub fn identify(cluster: ClusterId, target: &Target, timeout: Span) -> Result<(Self, NodeId), MemberError> {
+        let attempt = |timeout| {
+            let mut connection = Self::open(target, timeout)?;
+            match connection.handshake()? {
+                ClientResponse::Members { node, cluster: Some(actual), .. } if actual.id == cluster => {
+                    Ok((connection, node))
+                }
+                ClientResponse::Members { cluster: Some(actual), .. } => Err(MemberError::OtherCluster(actual.id)),
+                _ => Err(MemberError::NoCluster),
+            }
+        };
+        reconnecting(timeout, attempt, MemberError::is_hang_up)
     }
 
     /// Sets the deadline for all further requests to `timeout` from now.

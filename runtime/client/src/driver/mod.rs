@@ -26,11 +26,13 @@
 mod direct;
 mod inputs;
 mod login;
+mod race;
 mod routes;
 mod shared_connection;
 
 pub use direct::{AskError, DirectConnection, Target, ask, ask_member, ask_report, ask_status, connect, find_cluster};
 pub use login::{allow_plaintext_passwords, set_default_credentials};
+pub use race::Race;
 
 use crate::{
     Tls,
