@@ -163,6 +163,10 @@ impl Client {
         if (attempt.endpoint, attempt.connection) != (endpoint, connection) || attempt.inquiry != Inquiry::Sent {
             return;
         }
+        if is_pending && self.session_request_of(tag) == Some(SessionRequest::Close) {
+            self.end_session_request();
+            return self.session = None;
+        }
         let attempt = match is_pending {
             true => attempt.extended(turn.now, self.links.timeout(endpoint)),
             false => Attempt { inquiry: Inquiry::NotPending, ..attempt },

@@ -194,6 +194,10 @@ impl Client {
             turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
         });
         self.links.record_request(attempt.endpoint, turn.now);
+        if self.session_request == Some((tag, SessionRequest::Close)) {
+            // It is enough that the member has queued this request. If that is lost after all, the session expires.
+            self.inquire(turn, tag, attempt);
+        }
     }
 
     /// Asks the node whether it is still working on an attempt, instead of sending the request again.

@@ -162,6 +162,10 @@ pub(super) struct Queued {
 }
 
 impl Queued {
+    fn waiting_connection(&self) -> Option<ConnectionId> {
+        self.request.waiter.connection().filter(|_| !matches!(self.request.command, Command::Close { .. }))
+    }
+
     #[inline]
     fn is_expired(&self, now: Time) -> bool {
         now.since(self.arrived).0 > self.request.deadline.since(self.arrived).0 / 4 * 3
@@ -610,6 +614,11 @@ impl Backlog {
         self.remove(|queued| queued.request.waiter.connection() == Some(connection), drop);
     }
 
+    /// Like [`Backlog::forget`], but a session is still closed. Its client does not wait for the result.
+    pub(super) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
+        self.remove(|queued| queued.waiting_connection() == Some(connection), drop);
+    }
+
     /// Refuses all commands, because this node does not lead or forward any more.
     pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.remove(|_| true, |waiter| refuse(turn, waiter, Refusal::NotLeader { leader }));
@@ -634,9 +643,9 @@ impl Backlog {
         [self.urgent, self.ordinary] = queues;
     }
 
-    /// The connections of the queued commands.
+    /// The connections that wait for queued commands.
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.urgent.iter().chain(self.ordinary.iter()).filter_map(|queued| queued.request.waiter.connection())
+        self.urgent.iter().chain(self.ordinary.iter()).filter_map(Queued::waiting_connection)
     }
 
     /// The lowest send number under which commands are in flight.

@@ -310,7 +310,7 @@ impl RequestQueue {
 
     /// Removes the queued commands of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.backlog.forget(connection);
+        self.backlog.forget_all_but_closes(connection);
     }
 
     /// The recipients of the results of the batch executed at `index`. If this leader proposed a different batch there,

@@ -282,6 +282,7 @@ fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
         > e0 says written 1/0 #1
           o0 done at 1: OK
           e0 <- close 1/0 (4)
+          e0 <- inquire tag=4
         > e0 says done
           disconnect e0
           closed
@@ -313,6 +314,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           o0 done at 1: OK
         > close
           e0 <- close 1/0 (4)
+          e0 <- inquire tag=4
         > 5s pass
           (TimedOut { endpoint: EndpointId(0) })
           disconnect e0
@@ -494,4 +496,11 @@ fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_turned_down() {
           o0 unknown: it was sent, but the session expired before an answer came
           e0 <- register (5)
     "#]]);
+}
+
+#[test]
+fn closing_does_not_wait_for_a_commit() {
+    let mut harness = Harness::new(1);
+    harness.start_session().written(0, 1, 1).close().progress(0, true);
+    assert!(harness.script.ends_with("> e0 says pending\n  disconnect e0\n  closed\n"), "{}", harness.script);
 }
