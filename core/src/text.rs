@@ -171,7 +171,7 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view } => {
                 write!(f, "HighWater {high} nonce={incarnation}/{counter} commit={commit_index} promised={view}")
             }
-            PeerMessage::ReadIndexAsk { nonce } => write!(f, "ReadIndexAsk {}", Nonce(nonce)),
+            PeerMessage::ReadIndexAsk { nonce, promised } => write!(f, "ReadIndexAsk {} {promised}", Nonce(nonce)),
             PeerMessage::ReadIndex { nonce, index } => {
                 write!(f, "ReadIndex {}", Nonce(nonce))?;
                 option(f, "index", *index)

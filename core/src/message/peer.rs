@@ -184,12 +184,14 @@ pub enum PeerMessage<P = Batch> {
     ReadIndexAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
+        /// The sender's promise, or zero for a learner. The request acknowledges the leader of that view.
+        promised: View,
     },
     /// The answer to `ReadIndexAsk`.
     ReadIndex {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// The read index. A phase 2 quorum or a lease confirmed it after the request had arrived. `None` if the sender
+        /// The read index. A phase 2 quorum or a lease confirmed it after the request was sent. `None` if the sender
         /// does not lead.
         index: Option<Index>,
     },

@@ -344,7 +344,7 @@ impl Replica {
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
                 self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
             }
-            PeerMessage::ReadIndexAsk { nonce } => self.read_index_requested(turn, from, nonce),
+            PeerMessage::ReadIndexAsk { nonce, promised } => self.read_index_requested(turn, from, nonce, promised),
             PeerMessage::ReadIndex { nonce, index } => self.read_index_received(turn, from, nonce, index),
             PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
             PeerMessage::Released { view } => self.release_received(turn, from, view),

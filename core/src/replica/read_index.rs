@@ -20,6 +20,14 @@
 //! executes only chosen batches, no matter which node leads by then. So the index stays valid even if the follower
 //! promises a higher view, or if the leader is deposed.
 //!
+//! # Without a round
+//! The request carries the follower's promise. If that is the leader's view, and the two members are a phase 2 quorum,
+//! the leader answers at once. That halves the latency in a cluster of three. A round would prove no more: each of the
+//! two had promised no higher view at some moment after the reads arrived, and every phase 1 quorum contains one of
+//! them. So no later leader existed when the reads arrived. This is a fact about the past, so it holds however late or
+//! often the request arrives. A crash does not matter either: a promise counts for a candidate only once it is durable.
+//! The request confirms no other reads, because the leader does not know when it was sent.
+//!
 //! # Why it is live
 //! A leader that steps down tells every waiting follower. A node that is asked but does not lead says so at once. A
 //! request is repeated until it is answered. After an election timeout, or when this replica learns of another view,
@@ -29,8 +37,8 @@
 //!
 //! # What it costs
 //! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
-//! A read confirmed by the leader's lease still waits at the follower until the next batch or heartbeat tells the
-//! follower what is committed.
+//! Without `explicit_commit`, a read that needs no round still waits at the follower until the next batch or heartbeat
+//! tells the follower what is committed.
 
 use super::{
     Replica, Role,
@@ -39,7 +47,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet},
+    ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{PeerMessage, Refusal},
     time::Time,
@@ -166,8 +174,14 @@ impl Replica {
         };
         if self.wants_read_index() {
             let number = self.index_requests.reads.ask(leader, turn.now);
-            turn.send(NodeSet::only(leader), PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number) });
+            turn.send(NodeSet::only(leader), self.read_index_request(number));
         }
+    }
+
+    /// A learner acknowledges nothing, because it may have the member id of a voter.
+    fn read_index_request(&self, number: u64) -> PeerMessage {
+        let promised = if self.links.votes() { self.promised } else { View::ZERO };
+        PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number), promised }
     }
 
     pub(super) fn read_index_received(
@@ -205,8 +219,7 @@ impl Replica {
     pub(super) fn retry_read_index(&mut self, turn: &mut Turn) {
         self.give_up_read_index(turn, self.reads_late_before(turn.now));
         if let Some(InFlight { number, request: leader, .. }) = self.index_requests.reads.in_flight() {
-            let nonce = (self.sender_incarnation(), *number);
-            turn.send(NodeSet::only(*leader), PeerMessage::ReadIndexAsk { nonce });
+            turn.send(NodeSet::only(*leader), self.read_index_request(*number));
         }
     }
 
@@ -219,7 +232,13 @@ impl Replica {
 
     // ---- The leader.
 
-    pub(super) fn read_index_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
+    pub(super) fn read_index_requested(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        promised: View,
+    ) {
         if !matches!(self.role, Role::Leader(_)) {
             return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None });
         }
@@ -228,9 +247,15 @@ impl Replica {
         if is_duplicate {
             return turn.ignore(Ignored::Duplicate);
         }
-        match self.lease_read_index(turn) {
+        let leader = self.role.leader();
+        let is_quorum = self.links.is_verified(from)
+            && self.configuration.quorums().has_phase2_quorum(NodeSet::only(from).with(self.me));
+        let confirmed = match is_quorum && promised == leader.view && leader.is_window_open && self.may_vote() {
+            true => Some(self.read_index(leader)),
+            false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
+        };
+        match confirmed {
             Some(index) => {
-                turn.note(Note::LeaseRead { index });
                 self.index_requests.follower_requests.remove(&from);
                 answer(turn, from, nonce, index);
             }

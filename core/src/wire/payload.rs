@@ -157,7 +157,7 @@ impl<P> PeerMessage<P> {
                 PeerMessage::SnapshotChunk { seal: seal.clone(), number, data: data.clone() }
             }
             PeerMessage::Released { view } => PeerMessage::Released { view },
-            PeerMessage::ReadIndexAsk { nonce } => PeerMessage::ReadIndexAsk { nonce },
+            PeerMessage::ReadIndexAsk { nonce, promised } => PeerMessage::ReadIndexAsk { nonce, promised },
             PeerMessage::ReadIndex { nonce, index } => PeerMessage::ReadIndex { nonce, index },
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
             PeerMessage::Standing(ref status) => PeerMessage::Standing(status.clone()),

@@ -111,8 +111,10 @@ fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> 
         "Fetch" => PeerMessage::Fetch { nonce, from: words.index("from"), to: words.index("to") },
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce },
-        "ReadIndexAsk" => PeerMessage::ReadIndexAsk { nonce },
-        "ReadIndex" => PeerMessage::ReadIndex { nonce, index: Some(index).filter(|index| *index > Index::ZERO) },
+        "ReadIndexAsk" => PeerMessage::ReadIndexAsk { nonce, promised: view? },
+        "ReadIndex" => {
+            PeerMessage::ReadIndex { nonce, index: Some(index).filter(|index| *index > Index::ZERO), time: Time::ZERO }
+        }
         "HighWater" => {
             let (high, commit_index) = (words.index("high"), words.index("commit"));
             PeerMessage::HighWater { nonce, high, commit_index, view: words.promised() }

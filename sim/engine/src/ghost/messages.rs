@@ -96,7 +96,12 @@ impl Ghost {
             PeerMessage::Forward { nonce, batch, .. } => {
                 self.check_batch_size(node, batch).and(self.check_request_number(node, *nonce))
             }
-            PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => {
+            PeerMessage::HighWaterAsk { nonce } => self.check_request_number(node, *nonce),
+            PeerMessage::ReadIndexAsk { nonce, promised } => {
+                if *promised > View::ZERO && *promised >= self.promised(node) {
+                    let at = self.event_count;
+                    self.member(node).heartbeat_acks.insert(promised.node, (*promised, at));
+                }
                 self.check_request_number(node, *nonce)
             }
             PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),

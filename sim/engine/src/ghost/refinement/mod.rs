@@ -196,8 +196,11 @@ impl Mapping {
                 let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
                 asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
             }
-            PeerMessage::ReadIndex { index: Some(_), .. } => {
-                to.iter().for_each(|follower| self.on_read_index(node, follower));
+            PeerMessage::ReadIndexAsk { nonce, promised } if promised > View::ZERO => {
+                self.ask_read_index(node, nonce, promised)
+            }
+            PeerMessage::ReadIndex { nonce, index: Some(index), .. } => {
+                to.iter().for_each(|follower| self.on_read_index(node, follower, nonce, index));
                 Ok(())
             }
             PeerMessage::HighWaterAsk { nonce } => self.begin_quorum_read(node, Some(nonce)),

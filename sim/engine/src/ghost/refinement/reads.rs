@@ -29,6 +29,8 @@ pub struct Reader {
     lease_used_at: u64,
     /// When each leader last sent a read index to this member.
     read_index_at: BTreeMap<NodeId, u64>,
+    /// This member's latest request for a read index, and the round that it began.
+    index_request: Option<(Nonce, Value)>,
     quorum_read: Option<QuorumRead>,
     /// The last index that this member recovered in phase 1 of the last view that it led.
     recovered: Index,
@@ -115,7 +117,25 @@ impl Mapping {
         Ok(())
     }
 
-    pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId) {
+    /// A follower's request begins a round, which the follower acknowledges.
+    pub(super) fn ask_read_index(&mut self, node: NodeId, nonce: Nonce, promised: View) -> Checked {
+        let r = match self.member(node).reader.index_request {
+            Some((last, r)) if last == nonce => r,
+            _ => self.begin_round(node)?,
+        };
+        self.member(node).reader.index_request = Some((nonce, r));
+        let m = self.member(node).id;
+        self.model.step(Action::Acknowledge, &[r, m, view_value(promised)])
+    }
+
+    pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId, nonce: Nonce, index: Index) {
+        // If the model does not confirm the follower's own round, the read needs a round of heartbeats, or a lease.
+        if let Some((_, r)) = self.member(follower).reader.index_request.filter(|(last, _)| *last == nonce) {
+            let (m, v) = (self.member(leader).id, view_value(self.member(leader).promised));
+            self.model.attempt(Action::NoteReadIndex, &[r, v, index.0, index.0 + 1]);
+            self.model.attempt(Action::Acknowledge, &[r, m, v]);
+            self.model.attempt(Action::ConfirmLeaderRead, &[r, v]);
+        }
         let (event, lease_used_at) = (self.event, self.member(leader).reader.lease_used_at);
         let reader = &mut self.member(follower).reader;
         reader.read_index_at.insert(leader, event);

@@ -141,8 +141,9 @@ fn a_forwarded_change_is_answered_once() {
 #[test]
 fn replacement_disk_must_not_reuse_request_numbers() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let asks =
-        |test: &mut Fixture, number| test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number) });
+    let asks = |test: &mut Fixture, number| {
+        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number), promised: View::ZERO })
+    };
     asks(&mut test, 7);
     test.ghost.on_disk_replaced(N2);
     asks(&mut test, 8);
@@ -157,7 +158,7 @@ fn two_learners_must_not_share_the_name_of_their_requests() {
     for alias in [1 << 63, 1 << 62, 1 << 63] {
         test.assert_ok();
         test.ghost.on_disk_replaced(N2);
-        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(alias), 1) });
+        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(alias), 1), promised: View::ZERO });
     }
     test.assert_violation(Oracle::Epoch, "under the name of its earlier disk");
 }
