@@ -88,7 +88,7 @@ pub use ram_cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver};
 pub use ram_disk::{InstantDisk, RamDisk};
 pub use replica::Replica;
 pub use replica::admission::{Request, Waiter};
-pub use replica::leader::STAMP_STEP_MAX;
+pub use replica::log_clock::{STAMP_STEP_MAX, tick_interval};
 pub use replica::turn::Turn;
 pub use time::{ParseSpanError, Span, Time};
 pub use unix_time::{ParseTimeError, UnixTime};

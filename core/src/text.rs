@@ -172,7 +172,7 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "HighWater {high} nonce={incarnation}/{counter} commit={commit_index} promised={view}")
             }
             PeerMessage::ReadIndexAsk { nonce, promised } => write!(f, "ReadIndexAsk {} {promised}", Nonce(nonce)),
-            PeerMessage::ReadIndex { nonce, index } => {
+            PeerMessage::ReadIndex { nonce, index, .. } => {
                 write!(f, "ReadIndex {}", Nonce(nonce))?;
                 option(f, "index", *index)
             }

@@ -194,6 +194,8 @@ pub enum PeerMessage<P = Batch> {
         /// The read index. A phase 2 quorum or a lease confirmed it after the request was sent. `None` if the sender
         /// does not lead.
         index: Option<Index>,
+        /// The leader's current log time.
+        time: Time,
     },
     /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),

@@ -368,7 +368,7 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Stopped {
             return None;
         }
-        let next_expiry = self.machine.next_expiry();
+        let expiries = &self.machine.expiries();
         let participates = self.participates();
         if !self.opening_notes.is_empty()
             || self.journal.wants_flush()
@@ -376,11 +376,11 @@ impl<S: Service> Node<S> {
             || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
             || participates && self.watches.wants_turn()
-            || participates && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))
+            || participates && (self.wants_to_execute() || self.replica.wants_turn(self.now, expiries))
         {
             return Some((self.now, Timer::Turn));
         }
-        let replica_due = participates.then(|| self.replica.deadline(self.now, next_expiry));
+        let replica_due = participates.then(|| self.replica.deadline(self.now, expiries));
         let watches_due = if participates { self.watches.deadline(self.config.options.election_timeout) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
@@ -423,6 +423,11 @@ impl<S: Service> Node<S> {
     /// The replicated service, for reading its state.
     pub fn service(&self) -> &S {
         self.machine.service()
+    }
+
+    /// The log time for [`Service::query_at`]. It may be behind that of the state.
+    pub fn leader_time(&self) -> Time {
+        self.replica.leader_time()
     }
 
     /// The status that clients and operators see.
@@ -584,7 +589,7 @@ impl<S: Service> Node<S> {
             };
             replica.end_turn(
                 &mut Turn { now: *now, rng, journal, out },
-                machine.next_expiry(),
+                &machine.expiries(),
                 &has_executed,
                 &execution_time,
             );
@@ -677,7 +682,7 @@ impl<S: Service> Node<S> {
 
     /// Whether ending the loop iteration now would produce urgent output: messages or journal writes.
     fn has_urgent_output(&self) -> bool {
-        self.journal.wants_flush() || self.replica.wants_turn(self.now, self.machine.next_expiry())
+        self.journal.wants_flush() || self.replica.wants_turn(self.now, &self.machine.expiries())
     }
 
     /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.

@@ -398,7 +398,7 @@ impl<S: Service> Node<S> {
             return 0;
         }
         let mut reply = Vec::new();
-        self.machine.query(payload, &mut reply);
+        service.query_at(self.leader_time(), payload, &mut reply);
         let length = reply.len();
         let revision = self.machine.revision();
         let response = ClientResponse::Read { tag: *tag, revision, payload: Bytes::from(reply) };

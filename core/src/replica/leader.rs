@@ -1,19 +1,9 @@
-//! The state of a leader in its view, and the log time that it issues.
-//!
-//! # Log time
-//! Each client batch carries a timestamp, the log time. A new leader first applies the batches that phase 1 has
-//! recovered, and starts from the log time of the resulting state. The leader then adds the time that passes on its own
-//! monotonic clock, in steps of at most [`STAMP_STEP_MAX`]. The leader does not start from a stamp that an earlier
-//! leader may have issued and lost, so no time is counted twice (H13).
-//!
-//! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
-//! can send a keep-alive. So log time may lag behind real time. It runs ahead of real time only by the drift of the
-//! clocks.
-//!
-//! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
-//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//! The state of a leader in its view.
 
-use super::{Role, choice::Decision, latency::PeerLatency, lease::LeaderLease, replication::Inflights, window::Window};
+use super::{
+    Role, choice::Decision, latency::PeerLatency, lease::LeaderLease, log_clock::LogClock, replication::Inflights,
+    window::Window,
+};
 use crate::{
     batch::{Batch, Stamp},
     ids::{Digest, Incarnation, Index, NodeId, View},
@@ -24,11 +14,6 @@ use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
-
-/// The longest step that log time takes between two stamps.
-pub const STAMP_STEP_MAX: Span = Span::secs(1);
-/// The shortest time between two ticks (empty batches that advance log time).
-const TICK_MIN: Span = Span::millis(1);
 
 impl Role {
     /// The state of this leader. Only called where the replica is known to lead.
@@ -88,8 +73,8 @@ pub(super) struct Leader {
     pub(super) pending_change: Option<Batch>,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
     pub(super) successor: Option<NodeId>,
-    /// The last log time issued, and the local time at which it was issued.
-    pub(super) last_stamp: (Time, Time),
+    /// Runs once the window is open.
+    pub(super) clock: LogClock,
     /// The commit index when this leader began to issue log time.
     pub(super) stamp_base_index: Index,
     /// The time of day for the next batches.
@@ -136,7 +121,7 @@ impl Leader {
             start_batch: None,
             pending_change: None,
             successor: None,
-            last_stamp: (Time::ZERO, now),
+            clock: LogClock::default(),
             stamp_base_index: Index::ZERO,
             time_of_day: UnixTime::UNKNOWN,
             samples: [None; 2],
@@ -211,21 +196,12 @@ impl Leader {
 
     /// Issues log time for a batch proposed now.
     pub(super) fn stamp(&mut self, now: Time) -> Stamp {
-        let (last, at) = self.last_stamp;
-        self.last_stamp = (last + now.since(at).min(STAMP_STEP_MAX), now);
         Stamp {
-            time: self.last_stamp.0,
+            time: self.clock.stamp(now),
             view: self.view,
             base_index: self.stamp_base_index,
             time_of_day: self.time_of_day,
         }
-    }
-
-    /// When to propose an empty batch, so that log time reaches `next_expiry`.
-    pub(super) fn tick_at(&self, next_expiry: Option<Time>) -> Option<Time> {
-        let (last, issued_at) = self.last_stamp;
-        let expiry = next_expiry.filter(|_| self.is_window_open)?;
-        (last <= expiry).then(|| issued_at + expiry.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
     }
 }
 

@@ -28,7 +28,7 @@
 //! | `changes` | an operator's request | the leader's checks before a change |
 //! | `learners` | `Standing` | disks without a vote: new disks that wait to become voters, and removed disks |
 //!
-//! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
+//! The other files send nothing: `leader` (a leader's state), `log_clock`, `timers`, `choice` (what a new leader must
 //! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (latency estimates for peers),
 //! `batch_delay` (adaptive batching delay), `pending_reads` (reads that wait for an answer from peers), `turn` (the
 //! context of one step, and messages held back until the disk has synced).
@@ -59,11 +59,12 @@ mod epochs;
 pub mod eviction;
 mod forwarding;
 mod latency;
-pub mod leader;
+mod leader;
 mod learners;
 mod lease;
 mod links;
 pub mod log;
+pub mod log_clock;
 mod omitted;
 mod pending_reads;
 mod proposing;
@@ -103,6 +104,7 @@ use leader::Leader;
 use lease::Grants;
 use links::Links;
 use log::{Log, LogEntry};
+use log_clock::Expiries;
 use quorum_read::QuorumReads;
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 use read_index::ReadIndexRequests;
@@ -151,6 +153,8 @@ pub struct Replica {
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
     followed_leader: Option<NodeId>,
+    /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
+    leader_time: Time,
     /// When this node last heard from that leader.
     last_contact: Time,
     /// When the link to the leader broke, unless this node has heard from the leader since.
@@ -240,6 +244,7 @@ impl Replica {
             checkpoints: Checkpoints::default(),
             grants: Grants::new(now),
             followed_leader: None,
+            leader_time: Time::ZERO,
             last_contact: Time::ZERO,
             disconnected_at: None,
             bulk_contact_until: Time::ZERO,
@@ -345,7 +350,7 @@ impl Replica {
                 self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
             }
             PeerMessage::ReadIndexAsk { nonce, promised } => self.read_index_requested(turn, from, nonce, promised),
-            PeerMessage::ReadIndex { nonce, index } => self.read_index_received(turn, from, nonce, index),
+            PeerMessage::ReadIndex { nonce, index, time } => self.read_index_received(turn, from, nonce, index, time),
             PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
             PeerMessage::Released { view } => self.release_received(turn, from, view),
             PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),
@@ -408,13 +413,13 @@ impl Replica {
     pub fn end_turn(
         &mut self,
         turn: &mut Turn,
-        next_expiry: Option<Time>,
+        expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
     ) {
         self.forward_queued(turn, has_executed);
         self.request_read_index(turn);
-        self.propose_ready(turn, next_expiry, has_executed, execution_time);
+        self.propose_ready(turn, expiries, has_executed, execution_time);
         if self.wants_to_announce() {
             self.announce_chosen(turn);
         }
@@ -429,8 +434,8 @@ impl Replica {
     }
 
     /// Whether [`Replica::end_turn`] has something to do now.
-    pub fn wants_turn(&self, now: Time, next_expiry: Option<Time>) -> bool {
-        self.wants_proposal(now, next_expiry)
+    pub fn wants_turn(&self, now: Time, expiries: &Expiries) -> bool {
+        self.wants_proposal(now, expiries)
             || self.wants_to_announce()
             || self.wants_confirm()
             || self.forwards.wants_to_send(now)
@@ -554,6 +559,10 @@ impl Replica {
         }
     }
 
+    pub fn leader_time(&self) -> Time {
+        self.leader_time
+    }
+
     /// The role as shown in the node's status.
     pub fn role(&self) -> message::Role {
         match &self.role {
@@ -639,6 +648,7 @@ impl Replica {
         turn.note(Note::Promised { view });
         self.delegations.clear();
         self.followed_leader = None;
+        self.leader_time = Time::ZERO;
         self.forwards.refuse_all(turn, &self.options, None);
         self.index_requests.refuse_all(turn, None);
     }

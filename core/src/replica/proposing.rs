@@ -20,6 +20,7 @@ use super::{
     admission::Waiter,
     admission::{ExecutionTime, Request, refuse},
     leader::Leader,
+    log_clock::{Expiries, LogClock},
     request_queue::{BatchInputs, HasExecuted},
     turn::Turn,
 };
@@ -95,16 +96,16 @@ impl Replica {
         }
     }
 
-    pub(super) fn wants_proposal(&self, now: Time, next_expiry: Option<Time>) -> bool {
-        self.next_proposal(now, next_expiry).is_some()
+    pub(super) fn wants_proposal(&self, now: Time, expiries: &Expiries) -> bool {
+        self.next_proposal(now, expiries).is_some()
     }
 
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
-    fn next_proposal(&self, now: Time, next_expiry: Option<Time>) -> Option<Next> {
+    fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
         let Role::Leader(leader) = &self.role else { return None };
         let next = leader.window.next();
         let must_fill_index = || leader.fill_until >= next || self.epoch_boundary().is_some();
-        let tick_due = || must_fill_index() || leader.tick_at(next_expiry).is_some_and(|tick| now >= tick);
+        let tick_due = || must_fill_index() || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick);
         if !leader.is_window_open {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {
@@ -118,8 +119,7 @@ impl Replica {
         } else if !tick_due() {
             None
         } else if self.requests.ready_at(&self.options, now, false).is_some_and(|at| at <= now) {
-            // Requests that only wait for a sync replace the tick. Otherwise they would starve on a disk whose syncs
-            // take longer than the time between two ticks.
+            // Requests that only wait for a sync replace the tick. Otherwise they would wait for its sync too.
             Some(Next::Queued)
         } else {
             Some(Next::Tick)
@@ -134,24 +134,24 @@ impl Replica {
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
-    pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
+    pub(super) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.is_window_open || !self.window_has_room() {
             return None;
         }
-        Time::earlier(leader.tick_at(next_expiry), self.batch_ready_at(leader, now))
+        Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(leader, now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
     pub(super) fn propose_ready(
         &mut self,
         turn: &mut Turn,
-        next_expiry: Option<Time>,
+        expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
     ) {
         self.requests.backlog.expire_front(turn);
-        while let Some(next) = self.next_proposal(turn.now, next_expiry) {
+        while let Some(next) = self.next_proposal(turn.now, expiries) {
             match next {
                 Next::Start => {
                     let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
@@ -232,7 +232,7 @@ impl Replica {
         if self.configuration.index_exclusivity() {
             leader.gap_until = leader.recovered_until.plus(self.configuration.window());
         }
-        leader.last_stamp = (log_time, turn.now);
+        leader.clock = LogClock::new(log_time, turn.now, &self.options);
         leader.stamp_base_index = commit_index;
         if !self.log.history().epoch_after(commit_index).disks.is_empty() {
             // Make sure that the epoch gets a first entry, because removed members wait for that entry.

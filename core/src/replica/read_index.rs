@@ -106,7 +106,10 @@ impl ReadIndexRequests {
     /// Tells every waiting follower that this node does not lead.
     pub(super) fn refuse_followers(&mut self, turn: &mut Turn) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
-            turn.send(NodeSet::only(node), PeerMessage::ReadIndex { nonce: request.nonce, index: None });
+            turn.send(
+                NodeSet::only(node),
+                PeerMessage::ReadIndex { nonce: request.nonce, index: None, time: Time::ZERO },
+            );
         }
     }
 
@@ -129,18 +132,18 @@ impl ReadIndexRequests {
     }
 
     /// Answers the requests whose round a phase 2 quorum has acknowledged.
-    pub(super) fn confirm(&mut self, turn: &mut Turn, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn confirm(&mut self, turn: &mut Turn, time: Time, by_quorum: impl Fn(u64) -> bool) {
         self.follower_requests.retain(|node, request| {
             let Some((_, index)) = request.confirmation.filter(|(round, _)| by_quorum(*round)) else { return true };
-            answer(turn, *node, request.nonce, index);
+            answer(turn, *node, request.nonce, index, time);
             false
         });
     }
 }
 
-fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) {
+fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time) {
     turn.note(Note::ReadIndexAnswered { to, index });
-    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index) });
+    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time });
 }
 
 impl Replica {
@@ -190,6 +193,7 @@ impl Replica {
         from: NodeId,
         nonce: (Incarnation, u64),
         index: Option<Index>,
+        time: Time,
     ) {
         let incarnation = self.sender_incarnation();
         let matches_request =
@@ -197,6 +201,7 @@ impl Replica {
         if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
             return turn.ignore(Ignored::Unasked);
         }
+        self.leader_time = time;
         match index {
             Some(index) => self.index_requests.reads.answer(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
@@ -240,7 +245,7 @@ impl Replica {
         promised: View,
     ) {
         if !matches!(self.role, Role::Leader(_)) {
-            return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None });
+            return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO });
         }
         let is_duplicate =
             self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
@@ -257,7 +262,7 @@ impl Replica {
         match confirmed {
             Some(index) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index);
+                answer(turn, from, nonce, index, leader.clock.read(turn.now));
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

@@ -164,6 +164,7 @@ impl Replica {
         if self.is_read_queue_full(&read, self.reads.len()) {
             return refuse(turn, &read, Refusal::OVERLOADED);
         }
+        self.leader_time = self.role.leader().clock.read(turn.now);
         match self.lease_read_index(turn) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
@@ -238,7 +239,11 @@ impl Replica {
         self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
         leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
         leader.is_disk_stalled = is_stalled;
-        if is_stalled && leader.is_window_open && !is_alone && leader.window.last() <= self.log.commit_index() {
+        let is_idle = leader.is_window_open && leader.window.last() <= self.log.commit_index();
+        if is_idle && !is_stalled {
+            leader.clock.advance(turn.now);
+        }
+        if is_idle && is_stalled && !is_alone {
             leader.fill_until(Some(leader.window.next()));
         }
         // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
@@ -283,7 +288,7 @@ impl Replica {
     fn confirm_rounds(&mut self, turn: &mut Turn) {
         let quorums = self.configuration.quorums();
         let Role::Leader(leader) = &mut self.role else { return };
-        let Leader { lease, acks, .. } = &mut **leader;
+        let Leader { lease, acks, clock, .. } = &mut **leader;
         let by_quorum = |round| {
             let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.round >= round).map(|(node, _)| *node).collect();
             quorums.has_phase2_quorum(acked.with(self.me))
@@ -298,7 +303,7 @@ impl Replica {
             }
             self.reads.confirmed.push_back((index, reads));
         }
-        self.index_requests.confirm(turn, by_quorum);
+        self.index_requests.confirm(turn, clock.read(turn.now), by_quorum);
     }
 
     pub(super) fn heartbeat_received(

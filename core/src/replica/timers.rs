@@ -4,7 +4,7 @@
 //! a variant to [`Timer`], and set its deadline in the module that uses it. The deadline of the next proposal is not
 //! in the table, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, Role, turn::Turn};
+use super::{Replica, Role, log_clock::Expiries, turn::Turn};
 use crate::time::Time;
 use core::ops::{Index, IndexMut};
 
@@ -101,9 +101,9 @@ impl Replica {
     }
 
     /// The next time at which [`Replica::wake`] or [`Replica::end_turn`] has something to do.
-    pub fn deadline(&self, now: Time, next_expiry: Option<Time>) -> Time {
+    pub fn deadline(&self, now: Time, expiries: &Expiries) -> Time {
         // Hot path, called after every step: `fold` is faster here than `Iterator::min`.
         let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));
-        self.proposal_at(now, next_expiry).map_or(timer, |proposal| proposal.min(timer))
+        self.proposal_at(now, expiries).map_or(timer, |proposal| proposal.min(timer))
     }
 }

@@ -218,6 +218,12 @@ count_methods! {
         /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
         fn query(&self, request: &[u8], reply: &mut Vec<u8>);
 
+        /// Like [`Service::query`], for a service that reports remaining times. In an idle cluster, the leader's log
+        /// time is minutes ahead of the last batch. A failover may lose that time, so nothing may expire by it.
+        fn query_at(&self, _leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
+            self.query(request, reply);
+        }
+
         /// An upper bound on the number of keys that [`Service::query`] visits, or zero for a cheap query. The node
         /// uses it to limit the read work per step.
         fn query_cost(&self, _request: &[u8]) -> usize {

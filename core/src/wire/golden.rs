@@ -187,12 +187,12 @@ fn read_message_encoding_is_stable() {
           11044d
         HighWater b5070100080000000000000094365ccfff343bef
           12044d0604ac0202
-        ReadIndexAsk b50701000300000000000000a55dca3533a320ca
-          1a044d
-        ReadIndex b5070100050000000000000045fbb7e67689d6c0
-          1b044d0106
-        ReadIndex b50701000400000000000000a618dc54cfce9803
-          1b044d00
+        ReadIndexAsk b507010006000000000000004d280a17560cc296
+          1a044dac0202
+        ReadIndex b507010006000000000000002daf691da74ffeb5
+          1b044d010603
+        ReadIndex b50701000500000000000000013b3479ee83ba98
+          1b044d0000
     ";
     check(&messages, expected);
 }

@@ -158,7 +158,7 @@ impl<P> PeerMessage<P> {
             }
             PeerMessage::Released { view } => PeerMessage::Released { view },
             PeerMessage::ReadIndexAsk { nonce, promised } => PeerMessage::ReadIndexAsk { nonce, promised },
-            PeerMessage::ReadIndex { nonce, index } => PeerMessage::ReadIndex { nonce, index },
+            PeerMessage::ReadIndex { nonce, index, time } => PeerMessage::ReadIndex { nonce, index, time },
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
             PeerMessage::Standing(ref status) => PeerMessage::Standing(status.clone()),
             PeerMessage::AcceptDigest(ref accept) => PeerMessage::AcceptDigest(accept.clone()),

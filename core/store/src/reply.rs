@@ -130,7 +130,7 @@ pub enum OperationReply<'a> {
     Lease {
         lease: LeaseId,
         ttl: Span,
-        /// The time left until the lease ends, measured from the log time of the last batch.
+        /// The time left until the lease ends. A stale read or a quorum read may count from the last batch.
         left: Span,
         keys: List<'a, &'a [u8]>,
     },
@@ -474,6 +474,8 @@ pub(super) struct Writer<'a> {
     /// Whether the next operation that counts keys may use the key index instead of visiting each key. Such a count is
     /// not charged to `visits_left`, so it is allowed only once per request.
     may_count_by_index: bool,
+    /// The log time that has passed since the last batch.
+    pub idle_time: Span,
 }
 
 impl<'a> Writer<'a> {
@@ -489,6 +491,7 @@ impl<'a> Writer<'a> {
             next_key_bytes_left: NEXT_KEY_BYTES_MAX,
             next_item_may_exceed_limit: false,
             may_count_by_index: false,
+            idle_time: Span::ZERO,
         }
     }
 

@@ -59,6 +59,7 @@ use crate::{
     interface::{Note, Output},
     limits::{Limit, Limits},
     message::Refusal,
+    replica::log_clock::Expiries,
     rights::{Action, Denial, USE_OF_SESSION},
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
@@ -413,11 +414,6 @@ impl<S: Service> Machine<S> {
         Ok(self.service.check(access, request)?)
     }
 
-    /// Evaluates a request on the current state. It must have passed [`Machine::check`] for [`Access::Read`].
-    pub fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        self.service.query(request, reply);
-    }
-
     /// The service in its current state.
     pub fn service(&self) -> &S {
         &self.service
@@ -465,10 +461,9 @@ impl<S: Service> Machine<S> {
         self.sessions.len()
     }
 
-    /// The earliest log time at which a session or anything in the service could expire; `None` if nothing can. The
-    /// leader proposes empty batches until log time reaches it.
-    pub fn next_expiry(&self) -> Option<Time> {
-        Time::earlier(self.sessions.next_expiry(), self.service.next_expiry())
+    #[inline]
+    pub(crate) fn expiries(&self) -> Expiries {
+        Expiries { log_time: self.log_time, session: self.sessions.next_expiry(), service: self.service.next_expiry() }
     }
 
     // ---- Snapshots.

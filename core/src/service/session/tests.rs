@@ -197,7 +197,7 @@ fn invalid_request_affects_only_its_session() {
 #[test]
 fn sessions_expire_by_log_time_alone() {
     let mut log = Log::new(3);
-    assert_eq!(log.machine.next_expiry(), Some(Time(100)));
+    assert_eq!(log.machine.expiries().session, Some(Time(100)));
     let (keep_alive, request) = (Command::KeepAlive { session: log.sessions[1] }, log.request(2, 1, 0));
     log.apply(50, &[keep_alive, request]);
     // Neither an older stamp nor a no-op advances log time.
@@ -210,13 +210,13 @@ fn sessions_expire_by_log_time_alone() {
     let late = Command::KeepAlive { session: log.sessions[0] };
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[0] }]);
-    assert_eq!(log.machine.next_expiry(), Some(Time(150)));
+    assert_eq!(log.machine.expiries().session, Some(Time(150)));
     let (of_renewed, of_expired) = (log.request(1, 1, 0), log.request(0, 1, 0));
     assert_eq!(log.apply(149, &[of_renewed, of_expired]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
-    assert_eq!((log.machine.sessions(), log.machine.next_expiry()), (0, None));
+    assert_eq!((log.machine.sessions(), log.machine.expiries().session), (0, None));
     log.register(u64::MAX);
     assert_eq!(log.apply(u64::MAX, &[]), []);
     assert_eq!(log.machine.sessions(), 0, "at the maximum log time, sessions expire without an endless loop");

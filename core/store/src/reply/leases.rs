@@ -20,7 +20,7 @@ pub struct LeasePage<'a> {
 pub struct LeaseRow<'a> {
     pub lease: LeaseId,
     pub ttl: Span,
-    /// The time until the lease ends, measured from the log time of the last batch.
+    /// The time until the lease ends. A stale read or a quorum read may count from the last batch.
     pub left: Span,
     /// How many keys the lease has. The count is 0 in a list of locks, because the reader of that list might not be
     /// allowed to read the lease's other keys.

@@ -8,7 +8,7 @@ use crate::{
     reply::Writer,
 };
 use alloc::vec::Vec;
-use iosdb_core::LeaseId;
+use iosdb_core::{LeaseId, Span};
 
 impl Store {
     /// Writes one page. If `query.locks` is a range, the page has a row for each key in that range that belongs to a
@@ -35,7 +35,7 @@ impl Store {
             let has_row = lock_range.is_none() || key.is_some_and(|key| claim_of(key, lease).is_some());
             if has_row {
                 let key_count = if lock_range.is_none() { self.leases.keys(lease).len() as u64 } else { 0 };
-                self.lease_row(lease, key, key_count).encode(&mut rows);
+                self.lease_row(lease, key, key_count, writer.idle_time).encode(&mut rows);
             }
             if visited == self.work_limits.range_keys
                 || has_row && writer.reserve_bytes(rows.len() - row_start).is_err()
@@ -48,10 +48,10 @@ impl Store {
         writer.lease_page(LeasePage { rows: List::new(&rows), next });
     }
 
-    fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64) -> LeaseRow<'s> {
+    fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64, idle: Span) -> LeaseRow<'s> {
         // A lease that has expired keeps its keys until a batch in the log removes the lease.
         let expiry = self.leases.expiry(lease, self.log_time);
-        let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time))).unwrap_or_default();
+        let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time + idle))).unwrap_or_default();
         let pair = key.and_then(|key| Some(self.entries.get(key)?.pair(key)));
         LeaseRow {
             lease,

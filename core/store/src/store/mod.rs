@@ -358,7 +358,12 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        self.query_at(self.log_time, request, reply);
+    }
+
+    fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
         let mut writer = Writer::new(reply, &self.work_limits).for_read();
+        writer.idle_time = leader_time.since(self.log_time);
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }

@@ -59,7 +59,7 @@ impl Store {
             Operation::Range(range) => self.read_range(&range, pagination, writer),
             Operation::ShowLease { lease, keys } => {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-                let time_left = expiry.end.since(self.log_time);
+                let time_left = expiry.end.since(self.log_time + writer.idle_time);
                 let attached_keys = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
                 writer.lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)
             }

@@ -19,6 +19,7 @@ use iosdb_core::{
     fair::Tenant,
     message::ReadMode,
     rights::{AuthStatus, Right},
+    tick_interval,
 };
 use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash};
 use sha2::{Digest, Sha256};
@@ -209,7 +210,7 @@ impl Call {
         }
     }
 
-    /// Resolves a token to a caller, and renews the token once about half of its TTL has passed.
+    /// Resolves a token to a caller, and renews the token so that it lasts half of its TTL after each use.
     async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
         let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
@@ -225,7 +226,9 @@ impl Call {
         let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
         let Ok(AuthReply::Token { user, version, end, ttl }) = found else { return Ok(self.caller.rejected()) };
         let cache_ttl = Span(ttl.0 / CACHE_TTL_DIVISOR);
-        if end.since(now) < Span(ttl.0 / 2) + cache_ttl {
+        // The cache entry lasts until log time moves, which it may not do for a whole interval between two ticks.
+        let left = end.since(now + cache_ttl);
+        if left < Span(ttl.0 / 2) + tick_interval(left) {
             let deadline = self.now() + super::REQUEST_TIMEOUT;
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }

@@ -75,8 +75,6 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reports a lease's remaining TTL. The TTL is measured in log time, which stands still while the cluster is idle. So
-/// this request goes through the log, like a write, to bring log time up to date.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<(), Error> {
     match show(call, query.id, query.keys).await {
         Err(error) if error.kind == error::Kind::RequestTooLarge => {
@@ -90,7 +88,7 @@ pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<
 /// Reads the TTL of a lease, and also its keys if `keys` is set. As in etcd, an unknown lease has a TTL of -1.
 async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeToLiveResponse), Error> {
     let operation = Operation::ShowLease { lease: lease(id), keys };
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), request(operation)).await?;
     let not_found = LeaseTimeToLiveResponse { header: call.header(revision), id, ttl: -1, ..Default::default() };
     match only_result(&reply) {
         Ok(OperationResult::Lease { ttl, left, keys, .. }) => {

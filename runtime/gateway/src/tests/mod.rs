@@ -288,7 +288,7 @@ impl World {
         self.store.check_quota(Default::default(), payload)?;
         let mut reply = Vec::new();
         match access {
-            Access::Read => self.store.query(payload, &mut reply),
+            Access::Read => self.store.query_at(self.now, payload, &mut reply),
             Access::Write => {
                 self.applied += 1;
                 let at = ApplyContext {

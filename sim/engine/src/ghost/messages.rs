@@ -67,6 +67,7 @@ impl Ghost {
             }
             PeerMessage::Chosen { index, digest, .. } => self.check_chosen(node, "announces", *index, *digest),
             PeerMessage::Heartbeat { view, commit_index, .. } => {
+                self.record_heartbeat(*view);
                 self.check_view_owner(node, *view, "sends heartbeats of")?;
                 self.check_promise_durable(node, *view, "Heartbeat")?;
                 self.check_commit_index(node, "Heartbeat", *commit_index)

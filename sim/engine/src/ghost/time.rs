@@ -24,6 +24,8 @@ pub(super) struct Stamps {
     /// The index and time of the latest stamp in each view. Until a view has a stamp, its entry holds the commit index
     /// and log time at which its leader took over.
     last_stamp: BTreeMap<View, (Index, Time)>,
+    /// For each view: when its leader last sent a heartbeat, and for how long it has been awake since its latest stamp.
+    awake: BTreeMap<View, (Time, Span)>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
@@ -85,8 +87,19 @@ impl Ghost {
         }
     }
 
+    /// How much of a leader's silence may count as log time.
+    fn step_max(&self) -> Span {
+        STAMP_STEP_MAX.max(self.options.heartbeat.times(2))
+    }
+
+    pub(super) fn record_heartbeat(&mut self, view: View) {
+        let (last, awake) = self.stamps.awake.get(&view).copied().unwrap_or((self.now, Span::ZERO));
+        let step = self.max_clock_advance(self.now.since(last)).min(self.step_max());
+        self.stamps.awake.insert(view, (self.now, awake + step));
+    }
+
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below the previous
-    /// stamp, and may exceed it by at most `STAMP_STEP_MAX` per index.
+    /// stamp, and may exceed it by the time in which the leader was awake, and one step per index.
     pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
         let (stamp, (last_index, last_time)) = (stamp.time, *last);
@@ -95,7 +108,8 @@ impl Ghost {
         }
         *last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let limit = last_time + STAMP_STEP_MAX.times(index.0 - last_index.0);
+        let awake = self.stamps.awake.get_mut(&view).map_or(Span::ZERO, |(_, awake)| std::mem::take(awake));
+        let limit = last_time + awake + self.step_max().times(index.0 - last_index.0);
         if (last_time..=limit).contains(&stamp) {
             return Ok(());
         }
@@ -103,7 +117,7 @@ impl Ghost {
             Oracle::LogTime,
             format!(
                 "{index} is stamped {stamp} in {view}, where log time was {last_time} after {last_index}; \
-                 a step is at most {STAMP_STEP_MAX}"
+                 the limit is {limit}"
             ),
         ))
     }

@@ -305,7 +305,7 @@ impl<'a> Execution<'a> {
             self.spend_reply_bytes(key.len())?;
             keys.append(&mut key);
         }
-        Ok([tagged_numbers(9, &[id.0, ttl.0, end.since(self.state.log_time).0]), with_length(&keys)].concat())
+        Ok([tagged_numbers(9, &[id.0, ttl.0, self.state.time_until(end).0]), with_length(&keys)].concat())
     }
 
     fn list_leases(&self, from: LeaseId) -> Vec<u8> {

@@ -69,6 +69,8 @@ pub struct State {
     /// The oldest revision that can be read and watched.
     pub oldest: Revision,
     log_time: Time,
+    /// A read counts remaining times from here, unless `log_time` is later.
+    leader_time: Time,
     /// The stamp (time of day and author) for the next change.
     stamp: ModelStamp,
     /// The first time of day that the store learned, and the store's revision at that moment.
@@ -155,6 +157,14 @@ impl Entries {
 }
 
 impl State {
+    pub fn at(&self, leader_time: Time) -> Self {
+        Self { leader_time, ..self.clone() }
+    }
+
+    fn time_until(&self, end: Time) -> Span {
+        end.since(self.log_time.max(self.leader_time))
+    }
+
     /// Describes the first difference between a store and this state, if there is one.
     pub fn difference(&self, store: &Store) -> Option<String> {
         let next_expiry = self.leases.values().map(|lease| lease.end.max(self.log_time)).min();

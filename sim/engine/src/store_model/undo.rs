@@ -74,7 +74,7 @@ impl Execution<'_> {
             candidates.extend(pairs.into_iter().map(|pair| LeaseRow {
                 lease,
                 ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
-                left: self.lease(lease).map_or(Span::ZERO, |it| it.end.since(state.log_time)),
+                left: self.lease(lease).map_or(Span::ZERO, |it| state.time_until(it.end)),
                 key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
                 granted: model.stamp(details.stamp),
                 pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),

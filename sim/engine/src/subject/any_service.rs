@@ -183,6 +183,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.execution_time(log_time, requests))
         }
 
+        fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
+            delegate!(self, service => service.query_at(leader_time, request, reply));
+        }
+
         fn query_cost(&self, request: &[u8]) -> usize {
             delegate!(self, service => service.query_cost(request))
         }

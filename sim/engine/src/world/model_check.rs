@@ -61,6 +61,7 @@ pub struct Write {
 #[derive(Clone, Copy)]
 pub struct StepStart {
     applied: Index,
+    leader_time: Time,
     write: Option<WriteKey>,
 }
 
@@ -110,7 +111,10 @@ impl World {
     #[inline]
     pub(super) fn begin_model_step(&mut self, id: NodeId, input: &Input) -> StepStart {
         let applied = self.applied(id);
-        let Input::Client { connection, request } = input else { return StepStart { applied, write: None } };
+        let leader_time = self.processes[usize::from(id.0)].node.as_ref().map_or(Time::ZERO, |node| node.leader_time());
+        let Input::Client { connection, request } = input else {
+            return StepStart { applied, leader_time, write: None };
+        };
         let mut write = None;
         if self.scenario.workload.users {
             self.rights.on_request(id, *connection, request, applied);
@@ -130,7 +134,7 @@ impl World {
             }
             _ => {}
         }
-        StepStart { applied, write }
+        StepStart { applied, leader_time, write }
     }
 
     /// Advances the model by the outputs of a step, and checks the outputs against the model. An output is checked
@@ -176,7 +180,7 @@ impl World {
         }
         for output in outputs {
             if let Output::Reply { connection, response } = output {
-                self.check_response(id, *connection, response, applied_range)?;
+                self.check_response(id, *connection, response, applied_range, start.leader_time)?;
             }
         }
         if applied_range.0 != applied_range.1 && self.scenario.workload.random_clients > 0 {
@@ -277,6 +281,7 @@ impl World {
         connection: ConnectionId,
         response: &ClientResponse,
         applied_range: (Index, Index),
+        leader_time: Time,
     ) -> Result<(), String> {
         let check = &self.model_check;
         // The ghost checks responses to unknown requests and to writes that never took effect, so they are skipped
@@ -298,7 +303,7 @@ impl World {
                     check.model.read(state, request) == *payload
                         || check.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
                 };
-                let agrees = |state: &State| state.revision == *revision && is_valid_reply(state);
+                let agrees = |state: &State| state.revision == *revision && is_valid_reply(&state.at(leader_time));
                 if !check.states_during(applied_range).any(agrees) {
                     let state = check.states_during(applied_range).last().expect("a member has a state");
                     let expected = check.model.read(state, request);

@@ -244,7 +244,7 @@ fn detects_unconfirmed_read_index() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    let read_index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
+    let read_index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index, time: Time::ZERO };
     // The read arrives at n2. Each case says whether n1 then acknowledges the leader's heartbeat. It also gives the
     // member that sends a read index to n2, and that index.
     for (is_acked, sender, reported, valid) in [
@@ -270,7 +270,7 @@ fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
     let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
     test.chooses(1, 1);
     test.note(N0, Note::WindowOpened { view, commit_index: Index(1) });
-    test.sends(N0, PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index: Some(Index::ZERO) });
+    test.sends(N0, PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index: Some(Index::ZERO), time: Time::ZERO });
     test.assert_violation(Oracle::Read, "1.n0 began at 1");
 }
 

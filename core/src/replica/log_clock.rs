@@ -1,0 +1,134 @@
+//! The log time that a leader issues, and when an idle leader writes it to the log.
+//!
+//! Each client batch carries a timestamp, the log time. A new leader first applies the batches that phase 1 has
+//! recovered, and starts from the log time of the resulting state. The leader then adds the time that passes on its own
+//! monotonic clock. The leader does not start from a stamp that an earlier leader may have issued and lost, so no time
+//! is counted twice (H13).
+//!
+//! Time is added in bounded steps: one for each batch, and one for each heartbeat of an idle leader. So a leader that
+//! was suspended, or could not commit, does not expire every lease before clients can refresh it. Log time may lag
+//! behind real time. It runs ahead of real time only by the drift of the clocks.
+//!
+//! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
+//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//!
+//! # Ticks
+//! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in two cases:
+//! - Something expires.
+//! - A failover would prolong a lease too much, because it loses the time since the last batch. The loss is at most
+//!   [`tick_interval`]. After a leader's first second, it is also at most half of its time in office. So a lease ends
+//!   even if leaders change all the time.
+
+use crate::{
+    options::Options,
+    time::{Span, Time},
+};
+
+/// The longest step of log time, unless two heartbeats take longer.
+pub const STAMP_STEP_MAX: Span = Span::secs(1);
+/// The shortest time between two ticks.
+const TICK_MIN: Span = Span::millis(1);
+/// The bounds of the time between two ticks at which nothing expires.
+const INTERVAL_MIN: Span = Span::secs(1);
+const INTERVAL_MAX: Span = Span::secs(300);
+
+/// How long log time may stand still under a working leader, if something in the service expires in `left`. That is a
+/// little more than a third of `left`, so a lease that is refreshed three times per TTL needs no tick.
+pub fn tick_interval(left: Span) -> Span {
+    Span(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
+}
+
+/// The log time of the applied state, and the earliest log times at which something in it could expire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Expiries {
+    pub log_time: Time,
+    /// Nobody waits for the end of a session, so a failover may prolong it.
+    pub session: Option<Time>,
+    pub service: Option<Time>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogClock {
+    /// The log time at which this leader took over.
+    start: Time,
+    /// The log time after the last step, and the local time of that step.
+    reading: (Time, Time),
+    last_stamp: Time,
+    step_max: Span,
+}
+
+impl LogClock {
+    pub(super) fn new(start: Time, now: Time, options: &Options) -> Self {
+        let step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
+        Self { start, reading: (start, now), last_stamp: start, step_max }
+    }
+
+    pub(super) fn read(&self, now: Time) -> Time {
+        let (last, at) = self.reading;
+        last + now.since(at).min(self.step_max)
+    }
+
+    pub(super) fn advance(&mut self, now: Time) {
+        self.reading = (self.read(now), now);
+    }
+
+    /// Issues log time for a batch proposed now.
+    pub(super) fn stamp(&mut self, now: Time) -> Time {
+        self.advance(now);
+        self.last_stamp = self.reading.0;
+        self.last_stamp
+    }
+
+    /// The local time of the next tick; `None` if none is needed, or if a batch in flight already does its job.
+    #[inline]
+    pub(super) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
+        let time_in_office = log_time.since(self.start).max(INTERVAL_MIN);
+        let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
+        let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
+        let (last, at) = self.reading;
+        (self.last_stamp < target).then(|| at + target.since(last))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Span::secs(seconds)
+    }
+
+    /// The seconds in which a new, idle leader proposes ticks.
+    fn ticks(session: Option<u64>, service: Option<u64>) -> Vec<u64> {
+        let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
+        let mut expiries = Expiries { log_time: Time::ZERO, session: session.map(at), service: service.map(at) };
+        let is_tick = |second: &u64| {
+            clock.advance(at(*second));
+            let is_due = clock.tick_at(&expiries).unwrap() <= at(*second);
+            if is_due {
+                let stamp = clock.stamp(at(*second));
+                assert_eq!((stamp, clock.tick_at(&expiries)), (at(*second), None));
+                expiries.log_time = stamp;
+            }
+            is_due
+        };
+        (1..=session.or(service).unwrap()).filter(is_tick).collect()
+    }
+
+    #[test]
+    fn session_needs_one_tick() {
+        assert_eq!(ticks(Some(60), None), [60]);
+    }
+
+    #[test]
+    fn ticks_are_frequent_only_after_the_election_and_before_the_end_of_a_lease() {
+        assert_eq!(ticks(None, Some(60)), [1, 2, 4, 8, 16, 32, 43, 50, 54, 57, 59, 60]);
+        assert!((288..320).contains(&ticks(None, Some(24 * 3600)).len()));
+    }
+
+    #[test]
+    fn suspension_counts_as_one_step() {
+        assert_eq!(LogClock::new(at(7), Time::ZERO, &Options::default()).stamp(at(100)), at(8));
+    }
+}
