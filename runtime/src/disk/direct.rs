@@ -126,6 +126,11 @@ fn open(_: &Folder, _: FileId) -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "O_DIRECT is only used on Linux"))
 }
 
+/// Waits until the device has answered a read.
+pub(super) fn read_first_block(folder: &Folder, id: FileId) -> io::Result<()> {
+    open(folder, id)?.read_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0).map(drop)
+}
+
 /// Memory aligned to [`BLOCK_BYTES`].
 #[derive(Debug)]
 struct AlignedBuffer {

@@ -13,19 +13,25 @@
 //! does trigger the rule, and so does mounting another file system on top: the reported path then leads elsewhere.
 //! Errors that do not mean "no such file" (no permission, no `/proc`, no memory) are ignored.
 //!
-//! An idle member writes nothing, so it needs another way to notice that its disk hangs. Each check therefore also sets
-//! the modification time of the directory; that call blocks while the file system is frozen. Every fifth check also
-//! syncs the directory; that call waits for the device.
+//! An idle member writes nothing, so it needs another way to notice that its disk hangs. Writes wear out cheap flash, so
+//! the probes are:
+//! - Each check removes a directory that does not exist. That call blocks while the file system is frozen.
+//! - Every fifth check reads a block past the page cache, and syncs the unchanged directory. Both wait for the device.
+//! - Only every 600th check changes the directory before that sync, for file systems that answer both from memory.
+//!
+//! Requests for health cause no I/O. They get the result of these checks.
 //!
 //! The thread checks once a second. No other thread ever waits for it, not even at shutdown, because a check blocks
 //! while the file system hangs.
 
-use super::{STALL_TIMEOUT, health::DiskHealth};
+use super::{STALL_TIMEOUT, direct, health::DiskHealth};
 use crate::directory::{Directory, Folder};
 use iosdb_core::{FileId, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
-use rustix::fs::{Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens};
+use rustix::fs::{
+    AtFlags, Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens, unlinkat,
+};
 use std::{
     fs::{self, File},
     io,
@@ -40,6 +46,7 @@ use std::{
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_SYNC: u64 = 5;
+const CHECKS_PER_WRITE: u64 = 600;
 
 /// A handle to the watcher thread. The thread checks the directory until this handle is dropped.
 #[derive(Debug)]
@@ -89,14 +96,21 @@ impl Watcher {
         self.health.record_check(self.clock.now(), block_reason)
     }
 
-    /// Touches the directory, and sometimes syncs it. Blocks while the disk hangs, which is how a hang is noticed.
+    /// Blocks while the disk hangs, which is how a hang is noticed.
     fn probe(&mut self) -> io::Result<()> {
         self.check_count += 1;
+        let _ = unlinkat(self.folder.handle(), ".disk-probe", AtFlags::REMOVEDIR);
+        if !self.check_count.is_multiple_of(CHECKS_PER_SYNC) {
+            return Ok(());
+        }
         // Open a separate handle, because the system reports a failed sync only once for each handle.
         let directory = self.folder.parent_of(FileId::Identity)?;
-        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-        futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
-        if self.check_count.is_multiple_of(CHECKS_PER_SYNC) { directory.sync_all() } else { Ok(()) }
+        if self.check_count.is_multiple_of(CHECKS_PER_WRITE) {
+            let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+            futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
+        }
+        directory.sync_all()?;
+        direct::read_first_block(&self.folder, FileId::Identity)
     }
 }
 
@@ -163,7 +177,7 @@ pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<
 /// timestamp makes the next write update the inode, which can cost every group commit a second disk write.
 #[cfg(target_os = "linux")]
 fn link_count(file: &File) -> Option<u32> {
-    use rustix::fs::{AtFlags, StatxFlags, statx};
+    use rustix::fs::{StatxFlags, statx};
     let stat = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK).ok()?;
     (stat.stx_mask & StatxFlags::NLINK.bits() != 0).then_some(stat.stx_nlink)
 }

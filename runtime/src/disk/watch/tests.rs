@@ -99,3 +99,16 @@ fn a_renamed_directory_is_not_reported_as_lost() {
     fs::create_dir_all(&fixture.path).unwrap();
     assert_eq!(fixture.problem(), None);
 }
+
+#[test]
+fn probes_write_only_once_in_ten_minutes() {
+    let Fixture { root: _root, path, folder, files } = fixture();
+    let (health, long_ago) = (files.health().clone(), std::time::UNIX_EPOCH);
+    folder.handle().set_modified(long_ago).unwrap();
+    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0 };
+    let first_write = (1..1000).find(|_| {
+        watcher.check();
+        fs::metadata(&watcher.path).unwrap().modified().unwrap() != long_ago
+    });
+    assert_eq!(first_write, Some(600));
+}
