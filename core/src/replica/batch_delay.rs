@@ -10,12 +10,12 @@
 //!   client is missing, the batch goes out at once. So a single client never waits, and neither do many clients whose
 //!   requests are evenly spread. After a long pause, the leader assumes that the first client to send a request is the
 //!   only active one.
-//! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
-//!   clients do not come, the latency of a request grows by half. If the members are far apart, one millisecond is
-//!   negligible compared with their round-trip time.
-//! - A *busy* leader waits four times as long. Clients that send independently of each other do not send in bursts, so
-//!   without the longer wait the members would sync as often as their disks allow. Each sync costs processor time, and
-//!   rewrites a partly filled block and often an inode.
+//! - While most batches have one request, clients are probably independent. The delay then ends half a sync after the
+//!   last answer. That is enough for a client that sends its next request at once, and costs the others little.
+//! - With larger batches, the delay is half the time from proposal to execution. Both are at most one millisecond.
+//! - A *busy* leader waits four times as long. Otherwise the members would sync as often as their disks allow. Each
+//!   sync costs processor time, and rewrites a partly filled block and often an inode. Large batches make a leader
+//!   busy. Many requests in progress do not: the members may just be far apart.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 
@@ -23,14 +23,16 @@ use crate::time::{Span, Time};
 
 /// The longest delay of a batch, unless the leader is busy.
 const DELAY_MAX: Span = Span::millis(1);
-/// A leader is busy if this many requests were recently in progress at once.
-const BUSY_REQUESTS: usize = 8;
+/// A leader is busy if its recent batches had this many requests on average.
+const BUSY_REQUESTS: u64 = 8;
+/// Requests usually share a batch from this average size on.
+const SHARED_THOUSANDTHS: u64 = 1500;
 /// A client is assumed to be active if it sends its next request within this time after its previous request was
 /// executed.
 const THINK_TIME_MAX: Span = Span::millis(10);
 /// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
 const BATCHES_PER_PERIOD: usize = 16;
-/// The weight of the old value in the moving average of the latency. A new measurement has weight 1.
+/// The weight of the old value in a moving average. A new measurement has weight 1.
 const AVERAGE_WEIGHT: u64 = 7;
 
 /// Recent concurrency, and recent time from proposal to execution.
@@ -42,6 +44,10 @@ pub(super) struct BatchDelay {
     batches: usize,
     /// Moving average of the time from proposal to execution.
     average_latency: Span,
+    /// The same for the time until a proposal is durable here, or executed.
+    average_sync: Span,
+    /// The same for the requests of a batch, in thousandths.
+    average_requests: u64,
     /// When the last batch was executed.
     last_executed: Time,
 }
@@ -63,21 +69,29 @@ impl BatchDelay {
         }
     }
 
-    /// A batch was executed `span` after its proposal.
-    pub(super) fn record_execution(&mut self, now: Time, span: Span) {
+    /// A batch of `requests` was executed `latency` after its proposal. It had waited `sync` for this disk.
+    pub(super) fn record_execution(&mut self, now: Time, requests: usize, sync: Span, latency: Span) {
+        let add = |average: &mut u64, value: u64| {
+            *average = average.saturating_mul(AVERAGE_WEIGHT).saturating_add(value) / (AVERAGE_WEIGHT + 1);
+        };
         self.last_executed = now;
-        self.average_latency =
-            Span((self.average_latency.0.saturating_mul(AVERAGE_WEIGHT).saturating_add(span.0)) / (AVERAGE_WEIGHT + 1));
+        add(&mut self.average_latency.0, latency.0);
+        add(&mut self.average_sync.0, sync.0);
+        add(&mut self.average_requests, 1000 * requests as u64);
     }
 
-    /// How long a batch waits for more requests while `in_flight` requests are in progress.
-    pub(super) fn delay(&self, in_flight: usize) -> Span {
-        let peak = self.peaks[0].max(self.peaks[1]);
-        if in_flight >= peak {
-            return Span::ZERO;
+    /// Until when a batch waits, if its first request arrived at `since` and `in_flight` requests are in progress.
+    pub(super) fn end(&self, since: Time, in_flight: usize) -> Time {
+        let half = |span: Span| DELAY_MAX.min(Span(span.0 / 2));
+        if in_flight >= self.peaks[0].max(self.peaks[1]) {
+            since
+        } else if self.average_requests >= 1000 * BUSY_REQUESTS {
+            since + half(self.average_latency).times(4)
+        } else if self.average_requests >= SHARED_THOUSANDTHS {
+            since + half(self.average_latency)
+        } else {
+            since.min(self.last_executed) + half(self.average_sync)
         }
-        let delay = DELAY_MAX.min(Span(self.average_latency.0 / 2));
-        if peak >= BUSY_REQUESTS { delay.times(4) } else { delay }
     }
 }
 
@@ -85,48 +99,50 @@ impl BatchDelay {
 mod tests {
     use super::*;
 
-    /// The state after batches of the given sizes. Each batch took 600 us, and all its requests were in progress at
-    /// once.
-    fn after_batches(sizes: &[usize]) -> BatchDelay {
+    /// The state after many batches of `requests`, with `in_flight` requests in progress. A sync takes 600 us.
+    fn after_batches(requests: usize, in_flight: usize, latency: Span) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
-        for in_flight in sizes {
-            batch_delay.record_arrival(Time::ZERO, *in_flight);
+        for _ in 0..100 {
+            batch_delay.record_arrival(Time::ZERO, in_flight);
             batch_delay.record_proposal();
-            batch_delay.record_execution(Time::ZERO, Span::micros(600));
+            batch_delay.record_execution(Time::ZERO, requests, Span::micros(600), latency);
         }
         batch_delay
     }
 
-    #[test]
-    fn single_client_has_no_delay() {
-        assert_eq!(after_batches(&[1; 100]).delay(1), Span::ZERO);
+    fn with_clients(clients: usize) -> BatchDelay {
+        after_batches(clients, clients, Span::micros(800))
+    }
+
+    /// The delay of a request that arrives `after` the last execution. Both are in microseconds.
+    fn delay(batch_delay: &BatchDelay, after: u64, in_flight: usize) -> u64 {
+        let since = Time::ZERO + Span::micros(after);
+        batch_delay.end(since, in_flight).since(since).0.div_ceil(1000)
     }
 
     #[test]
-    fn delay_is_half_the_batch_latency() {
-        let batch_delay = after_batches(&[7; 100]);
-        assert_eq!(batch_delay.delay(7), Span::ZERO);
-        assert!(batch_delay.delay(6) > Span::micros(295) && batch_delay.delay(6) <= Span::micros(300));
+    fn batch_waits_only_for_missing_clients() {
+        assert!([1, 7, 64].iter().all(|clients| delay(&with_clients(*clients), 0, *clients) == 0));
     }
 
     #[test]
-    fn busy_leader_waits_four_times_as_long_but_only_for_missing_clients() {
-        let busy = after_batches(&[8; 100]);
-        assert_eq!(busy.delay(1), after_batches(&[7; 100]).delay(1).times(4));
-        assert_eq!(busy.delay(8), Span::ZERO);
+    fn delay_ends_half_a_sync_after_the_last_answer_however_far_apart_the_members_are() {
+        for batch_delay in [after_batches(1, 7, Span::micros(800)), after_batches(1, 60, Span::millis(60))] {
+            assert_eq!([0, 100, 300].map(|after| delay(&batch_delay, after, 6)), [300, 200, 0]);
+        }
     }
 
     #[test]
-    fn delay_is_capped_at_one_millisecond() {
-        let mut batch_delay = after_batches(&[7; 100]);
-        (0..100).for_each(|_| batch_delay.record_execution(Time::ZERO, Span::millis(80)));
-        assert_eq!(batch_delay.delay(1), DELAY_MAX);
+    fn delay_grows_with_the_batches_up_to_four_milliseconds() {
+        assert_eq!(delay(&with_clients(4), 500, 1), 400);
+        assert_eq!(delay(&with_clients(9), 500, 1), 1600);
+        assert_eq!(delay(&after_batches(9, 9, Span::millis(80)), 500, 1), 4000);
     }
 
     #[test]
     fn peak_concurrency_expires() {
-        let (mut batch_delay, mut batches) = (after_batches(&[64; 100]), 0);
-        while batch_delay.delay(1) > Span::ZERO {
+        let (mut batch_delay, mut batches) = (with_clients(64), 0);
+        while delay(&batch_delay, 0, 1) > 0 {
             batch_delay.record_arrival(Time::ZERO, 1);
             batch_delay.record_proposal();
             batches += 1;
@@ -136,10 +152,10 @@ mod tests {
 
     #[test]
     fn idle_period_resets_peak_concurrency() {
-        let mut batch_delay = after_batches(&[64; 100]);
+        let mut batch_delay = with_clients(64);
         batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX, 1);
-        assert!(batch_delay.delay(1) > Span::ZERO);
+        assert!(delay(&batch_delay, 0, 1) > 0);
         batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);
-        assert_eq!(batch_delay.delay(1), Span::ZERO);
+        assert_eq!(delay(&batch_delay, 0, 1), 0);
     }
 }

@@ -328,7 +328,8 @@ impl RequestQueue {
             return self.waiters.drain(..0);
         };
         assert!(first.index == index, "batches are applied in the order of their proposal");
-        self.batch_delay.record_execution(turn.now, turn.now.since(first.proposed));
+        let sync = first.durable.unwrap_or(turn.now).since(first.proposed);
+        self.batch_delay.record_execution(turn.now, first.batch.len(), sync, turn.now.since(first.proposed));
         if first.batch.digest() != batch.digest() {
             self.refuse_proposed(turn, first.batch.len(), leader);
             return self.waiters.drain(..0);
@@ -352,8 +353,8 @@ impl RequestQueue {
         if self.backlog.fills_a_batch(options) {
             return Some(permitted_at);
         }
-        let delay = options.batch_interval.max(self.batch_delay.delay(self.commands_in_progress()));
-        (!waits_for_sync).then(|| permitted_at.max(since + delay))
+        let end = self.batch_delay.end(since, self.commands_in_progress()).max(since + options.batch_interval);
+        (!waits_for_sync).then(|| permitted_at.max(end))
     }
 }
 
