@@ -329,6 +329,10 @@ impl Replica {
             {
                 *commit_index
             }
+            PeerMessage::Chosen { index, .. } if self.links.is_verified(from) && !self.links.votes() => {
+                self.commits.note_chosen(*index);
+                return self.fetch_if_missing(turn, from);
+            }
             _ => return turn.ignore(Ignored::Unverified),
         };
         self.reset_election_timer(turn);

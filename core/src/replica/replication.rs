@@ -238,10 +238,11 @@ impl Replica {
         matches!(&self.role, Role::Leader(leader) if !leader.unannounced.is_empty())
     }
 
-    /// Tells the followers what was chosen in this turn. A chosen batch stays chosen in every later view, so the
+    /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
     /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
     pub(super) fn announce_chosen(&mut self, turn: &mut Turn) {
-        let (others, Leader { view, unannounced, .. }) = (self.others(), self.role.leader_mut());
+        let others = self.others().union(self.links.learner_ids());
+        let Leader { view, unannounced, .. } = self.role.leader_mut();
         for (index, digest) in unannounced.drain(..) {
             turn.send_with(others, || PeerMessage::Chosen { view: *view, index, digest });
         }
