@@ -139,6 +139,8 @@ oracles! {
     Divergence = "divergence",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",
+    /// Without faults, each operation takes the message delays and syncs of the table of costs, and waits for no timer.
+    Costs = "costs",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.

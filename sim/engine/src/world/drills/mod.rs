@@ -2,8 +2,8 @@
 //! is known exactly.
 //!
 //! The oracles of a run assume one cluster, whose members have correct states and durable disks, and whose operator
-//! requests only safe changes. Most drills break one of these assumptions. A drill's cluster has instant disks and
-//! links, and no faults except those that the drill chooses, so the expected result follows from the drill's own steps.
+//! requests only safe changes. Most drills break one of these assumptions. A drill's cluster has no random delays, and
+//! no faults except those that the drill chooses, so the expected result follows from the drill's own steps.
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
@@ -12,6 +12,7 @@
 
 mod archive;
 mod change;
+mod costs;
 mod divergence;
 mod requests;
 mod restore;
@@ -42,6 +43,7 @@ const RESTORE_PPM: u32 = 100_000;
 const CHANGE_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
+const COSTS_PPM: u32 = 50_000;
 const ARCHIVE_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
@@ -75,6 +77,9 @@ impl World {
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
             let options = self.draw_options(&mut random);
             self.record_drill(Oracle::Requests, requests::run(options, &mut random));
+        }
+        if let Some(mut random) = draw(COSTS_PPM, 4) {
+            self.record_drill(Oracle::Costs, costs::run(&mut random));
         }
         if let Some(mut random) = draw(ARCHIVE_PPM, 28) {
             let result = archive::run(&mut random, &mut self.outcome.marks);

@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ConnectionId, Input, NodeId, Time,
+    ConnectionId, Input, Node, NodeId, Time,
     message::{Admin, Body, ClientResponse, Refusal, RequestKey, Storage},
     service::Service,
 };
@@ -22,6 +22,12 @@ use iosdb_gateway::{Gateway, Limits, MemberStatus};
 /// Whether a connection of a node belongs to its gateway.
 pub fn is_gateway(connection: ConnectionId) -> bool {
     connection.is_local() && connection != OPERATOR
+}
+
+pub fn member_status<S: Service>(node: &Node<S>, storage: Storage, now: Time) -> MemberStatus {
+    let (status, store) = (node.status(), node.service());
+    let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
+    MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns: now.0 }
 }
 
 pub(super) struct SimGateway {
@@ -116,17 +122,8 @@ impl World {
     fn member_status(&self, id: NodeId) -> MemberStatus {
         let process = &self.processes[usize::from(id.0)];
         let node = process.node.as_ref().expect("a gateway exists only while its node runs");
-        let store = node.service().store().expect("only the store has etcd clients");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
-        let (status, unix_ns) = (node.status(), self.now().0);
-        MemberStatus {
-            status,
-            oldest_revision: store.oldest(),
-            usage: store.usage(),
-            auth: store.auth_status(),
-            storage,
-            unix_ns,
-        }
+        member_status(node, storage, self.now())
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A

@@ -35,7 +35,7 @@ mod tokens;
 mod unusual;
 mod watches;
 
-pub(super) use gateways::is_gateway;
+pub(super) use gateways::{is_gateway, member_status};
 
 use super::{
     Phase, World,
