@@ -33,6 +33,9 @@ pub struct Options {
     /// length is added. If the link to the leader broke, the follower waits only for a quarter of this timeout or two
     /// heartbeats, whichever is longer.
     pub election_timeout: Span,
+    /// Whether the first member of a new cluster campaigns as soon as the bootstrap is complete. Only simulations turn
+    /// it off, so that any member may be the first leader.
+    pub elect_at_bootstrap: bool,
     /// Maximum number of requests in one batch.
     pub max_batch: usize,
     /// Maximum payload bytes in one batch. A single larger request gets a batch of its own.
@@ -178,6 +181,7 @@ impl Default for Options {
         Self {
             heartbeat: Span::millis(50),
             election_timeout: Span::millis(500),
+            elect_at_bootstrap: true,
             max_batch: 1024,
             max_batch_bytes: 1 << 20,
             batch_interval: Span::ZERO,

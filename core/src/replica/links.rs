@@ -388,10 +388,12 @@ impl Replica {
     }
 
     /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
-    /// the member campaigns at once.
+    /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
+    /// pre-vote fails.
     fn await_leader(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
-        if self.others().is_empty() {
+        let is_first = self.promised == View::ZERO && self.members().iter().next() == Some(self.me);
+        if self.others().is_empty() || is_first && self.options.elect_at_bootstrap {
             self.timers[Timer::Election] = turn.now;
         }
     }

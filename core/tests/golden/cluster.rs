@@ -69,6 +69,7 @@ fn default_options() -> Options {
         slow_request: Span::ZERO,
         explicit_commit: false,
         participant: iosdb_core::Participant::Redirect,
+        elect_at_bootstrap: false,
         ..Options::default()
     }
 }

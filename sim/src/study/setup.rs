@@ -225,6 +225,7 @@ impl Setup {
             // Only a mode whose clients wait at followers pays for announcements.
             explicit_commit: false,
             participant: Participant::Redirect,
+            elect_at_bootstrap: false,
             ..Options::default()
         };
         (self.mode.set)(&mut options);

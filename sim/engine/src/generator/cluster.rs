@@ -74,6 +74,7 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         options.participant = Participant::Refer;
     }
     cluster.quick_start = !substream.one_in(3);
+    cluster.options.elect_at_bootstrap = substream.coin();
     cluster
 }
 

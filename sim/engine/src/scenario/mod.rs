@@ -243,6 +243,7 @@ impl Default for Cluster {
                 },
                 explicit_commit: false,
                 participant: iosdb_core::Participant::Redirect,
+                elect_at_bootstrap: false,
                 max_batch: 64,
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,

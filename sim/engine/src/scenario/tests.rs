@@ -90,7 +90,8 @@ liveness core=n1,n2,n3,n4 within=5s
 /// The lines `CLUSTER` and `WORKLOAD` are too long for the text above. They replace the placeholders of the same name.
 const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 index_exclusivity=on implicit_commit=on clients=3 \
     known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
-    election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms explicit_commit=on \
+    election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms elect_at_bootstrap=on \
+    explicit_commit=on \
     thrifty=on delegate=2 participant=forward participant_read=on queue_max=4 reads_max=5 \
     segment_bytes=65535 segment_records=64 seal=eager seal_idle=7ms";
 
@@ -154,7 +155,8 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          implicit_commit, clients, known_members, reach, quick_start, lease, session_ttl, history_bytes, \
          quota_bytes, spares, restored, \
          upgrades, wall_clocks, client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
-         max_batch_bytes, batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, \
+         max_batch_bytes, batch_interval, elect_at_bootstrap, explicit_commit, \
+         thrifty, delegate, participant, participant_read, \
          queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
          segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
          promise_bytes, omitted_bytes, resend_proposals, log_gap_entries, withheld_effects, disk_backlog_bytes, \

@@ -55,3 +55,10 @@ fn idle_cluster_with_clients_and_leases_rarely_writes_and_knows_the_time() -> Ch
     // A tick every five minutes, and its seal.
     audit::compare("syncs of a member in an hour", cluster.syncs / 3, 24)
 }
+
+#[test]
+fn new_cluster_waits_for_no_election_timeout() -> Checked {
+    let cluster = &mut SETUP.start(Kind::Put);
+    cluster.leader()?;
+    audit::require(cluster.now < Time::ZERO + DELAYS.member.times(10), "the first election is late")
+}
