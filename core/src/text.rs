@@ -313,6 +313,7 @@ impl Display for ClientRequest {
         match &self.body {
             Body::Hello => write!(f, "Hello tag={tag}"),
             Body::Members => write!(f, "Members tag={tag}"),
+            Body::AskOffer => write!(f, "AskOffer tag={tag}"),
             Body::Register => write!(f, "Register tag={tag}"),
             Body::KeepAlive { session } => write!(f, "KeepAlive tag={tag} session={session}"),
             Body::Close { session } => write!(f, "Close tag={tag} session={session}"),

@@ -297,7 +297,7 @@ impl Client {
 
     fn handle_registered(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, id: SessionId, ttl: Span) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
-            || self.session_request_of(tag) != Some(SessionRequest::Register)
+            || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::AskOffer))
         {
             turn.ignore(IgnoredAnswer::Unasked);
             return;
@@ -324,7 +324,7 @@ impl Client {
                 self.end_session_request();
                 self.session = None;
             }
-            Some(SessionRequest::Register) | None => turn.ignore(IgnoredAnswer::Unasked),
+            Some(SessionRequest::Register | SessionRequest::AskOffer) | None => turn.ignore(IgnoredAnswer::Unasked),
         }
     }
 
@@ -520,6 +520,7 @@ impl Client {
     /// operations continue in the next session.
     pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
+        self.was_offer_turned_down = expired && session.is_tentative();
         turn.note(ClientNote::GaveUpSession { session: session.id(), expired });
         for tag in session.into_in_flight() {
             let operation = self.operations.get_mut(tag);

@@ -303,8 +303,8 @@ pub struct ClientOptions {
     /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of a
     /// single revision may exceed this limit.
     pub watch_credit: u32,
-    /// The client sends a keep-alive for an idle session when this percentage of the session's TTL has passed without
-    /// an answer.
+    /// The client sends a keep-alive when this percentage of the session's TTL has passed without an answer. With
+    /// `takes_offers`, it does so only while overload delays its writes.
     pub keep_alive_percent: u8,
     /// Whether the first write opens the session that a member has offered. Otherwise it waits for a registration,
     /// which takes a commit of its own.

@@ -139,6 +139,8 @@ pub struct Client {
     session: Option<Session>,
     /// The latest unused offer of a session, and when it arrived.
     offer: Option<(SessionOffer, Time)>,
+    /// If so, the next session is registered: all offers of a member that lags may be turned down.
+    was_offer_turned_down: bool,
     session_request: Option<(Tag, SessionRequest)>,
     /// Number of consecutive session requests whose attempt was lost. A request cannot keep this count itself, because
     /// each retry of a session request is a new request.
@@ -202,6 +204,7 @@ impl Client {
             watches: Watches::default(),
             session: None,
             offer: None,
+            was_offer_turned_down: false,
             session_request: None,
             lost_session_requests: 0,
             retry_budget: RetryBudget::default(),

@@ -60,6 +60,7 @@ pub(super) enum OperationKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SessionRequest {
     Register,
+    AskOffer,
     KeepAlive,
     Close,
 }

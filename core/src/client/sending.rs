@@ -67,7 +67,12 @@ impl Client {
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
             let needs_session =
                 self.operations.first_queued().is_some() || is_registering && self.close_stage == CloseStage::Open;
-            return needs_session.then_some(SessionRequest::Register);
+            let wants_offer = self.options.takes_offers && !self.was_offer_turned_down;
+            return needs_session.then_some(if wants_offer {
+                SessionRequest::AskOffer
+            } else {
+                SessionRequest::Register
+            });
         };
         let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|at| now >= at);
         match self.close_stage {
@@ -82,9 +87,12 @@ impl Client {
     /// When to send a keep-alive. `None` while writes are pending, because writes also renew the session. The exception
     /// is a throttled session, which means that an overloaded node has refused or queued one of its writes. The writes
     /// of such a session may be delayed for too long, so the client still sends keep-alives.
+    ///
+    /// A client that takes offers lets an idle session expire. The next one costs no commit, but each keep-alive does.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
-        (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
+        let is_needed = if is_quiet { !self.options.takes_offers } else { session.is_throttled() };
+        is_needed.then(|| session.keep_alive_at(self.options.keep_alive_percent))
     }
 
     /// Disconnects a closing client when nothing is left to do.
@@ -244,6 +252,7 @@ fn build_request(now: Time, tag: Tag, operation: &Operation, session: Option<&Se
             ClientRequest { tag: 0, caller: caller.clone(), body }
         }
         OperationKind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
+        OperationKind::SessionRequest(SessionRequest::AskOffer) => ClientRequest::new(tag, Body::AskOffer),
         OperationKind::SessionRequest(SessionRequest::KeepAlive) => {
             ClientRequest::new(tag, Body::KeepAlive { session: open_session().id() })
         }

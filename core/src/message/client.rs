@@ -122,6 +122,8 @@ pub enum Body<P = Bytes> {
         to: NodeId,
         request: Box<Admin>,
     },
+    /// Like `Register`, but the member may answer at once with an offered session, which the first write opens.
+    AskOffer,
 }
 
 /// An operator's request. The node answers it without involving the replicated service.
@@ -166,7 +168,7 @@ impl Body {
         match self {
             Body::Hello | Body::Members | Body::Login(_) => Need::Nothing,
             Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
-            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
+            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
             Body::Suggest => Need::Right(Right::User),
             Body::Admin(request) => Need::Right(request.right()),

@@ -56,7 +56,7 @@ impl<S: Service> Node<S> {
     }
 
     /// An id that no other client gets: see `core/src/service/session/offers.rs`.
-    fn offer_session(&mut self) -> Option<SessionOffer> {
+    pub(super) fn offer_session(&mut self) -> Option<SessionOffer> {
         // The incarnation of a node that participates is durable.
         let votes_at_index =
             self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();

@@ -54,6 +54,10 @@ impl<S: Service> Node<S> {
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
+            Body::AskOffer => match self.machine.service().identify(caller.borrowed()).ok().and(self.offer_session()) {
+                Some(offer) => Ok(Some(ClientResponse::Registered { tag, session: offer.session, ttl: offer.ttl })),
+                None => self.submit(out, session_request(waiter, caller, Command::Register)),
+            },
             Body::Register => self.submit(out, session_request(waiter, caller, Command::Register)),
             Body::KeepAlive { session } => {
                 self.submit(out, session_request(waiter, caller, Command::KeepAlive { session }))
@@ -125,7 +129,7 @@ impl<S: Service> Node<S> {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
             }
-            (Some(limit), Body::Register | Body::KeepAlive { .. } | Body::Close { .. }) => {
+            (Some(limit), Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. }) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), 0);
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
             }
@@ -143,7 +147,9 @@ impl<S: Service> Node<S> {
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
             _ if !self.machine.service().auth_status().is_enabled => caller,
-            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => Caller::member(),
+            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => {
+                Caller::member()
+            }
             Body::Write { .. } => caller.relayed(),
             _ => caller,
         }

@@ -206,6 +206,7 @@ impl<P> Body<P> {
         Ok(match *self {
             Body::Hello => Body::Hello,
             Body::Members => Body::Members,
+            Body::AskOffer => Body::AskOffer,
             Body::Register => Body::Register,
             Body::KeepAlive { session } => Body::KeepAlive { session },
             Body::Close { session } => Body::Close { session },

@@ -177,6 +177,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
     vec![
         ClientRequest::new(tag, Body::Hello),
         ClientRequest::new(tag, Body::Register),
+        ClientRequest::new(tag, Body::AskOffer),
         write(0),
         write(64),
         write(257),

@@ -71,7 +71,7 @@ impl Peer {
                     offer: None,
                 });
             }
-            ClientRequest { tag, body: Body::Register, .. } => {
+            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => {
                 let session = SessionId { index: Index(tag), position: 0 };
                 self.send(&ClientResponse::Registered { tag, session, ttl: Span::secs(60) });
             }

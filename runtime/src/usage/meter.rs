@@ -121,9 +121,12 @@ impl Meter {
             // `ios top` does not count its own surveys either.
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } | Body::Suggest => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
-            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Admin(_) | Body::Relay { .. } => {
-                (false, 0)
-            }
+            Body::Register
+            | Body::AskOffer
+            | Body::KeepAlive { .. }
+            | Body::Close { .. }
+            | Body::Admin(_)
+            | Body::Relay { .. } => (false, 0),
         };
         let Some(client) = request.caller.borrowed().hash_without_port(self.seed) else { return };
         let Window { requests, clients, .. } = &mut self.windows[0];

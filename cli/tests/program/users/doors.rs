@@ -235,6 +235,7 @@ fn every_native_request_checks_its_caller() {
         Admin::Roster.into(),
         Body::Suggest,
         Body::Register,
+        Body::AskOffer,
         Body::KeepAlive { session },
         Body::Close { session },
     ];

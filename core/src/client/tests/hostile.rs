@@ -333,7 +333,7 @@ impl World {
         let refused = |refusal| ClientResponse::Refused { request: request.key(), refusal };
         let tag = &request.tag;
         match &request.body {
-            Body::Register => {
+            Body::Register | Body::AskOffer => {
                 self.revision += 1;
                 let session = SessionId { index: Index(self.revision), position: 0 };
                 self.sessions.insert(session, ServerSession { last_active: now, ..ServerSession::default() });

@@ -42,6 +42,7 @@ fn options() -> ClientOptions {
         operations_max: 8,
         payload_max: 100,
         race_after: Span::FOREVER,
+        takes_offers: false,
         ..ClientOptions::default()
     }
 }
@@ -221,7 +222,7 @@ impl Harness {
 
     fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
         let tag = self.last_tag(endpoint, |request| match request {
-            ClientRequest { tag, body: Body::Register, .. } => Some(*tag),
+            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => Some(*tag),
             _ => None,
         });
         let response = ClientResponse::Registered { tag, session: id(session), ttl: TTL };
@@ -230,7 +231,7 @@ impl Harness {
 
     fn session_request_tag(&self, endpoint: usize) -> u64 {
         self.last_tag(endpoint, |request| match request {
-            ClientRequest { tag, body: Body::Register, .. }
+            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. }
             | ClientRequest { tag, body: Body::KeepAlive { .. }, .. }
             | ClientRequest { tag, body: Body::Close { .. }, .. } => Some(*tag),
             _ => None,
@@ -361,6 +362,7 @@ fn script_line(output: &ClientOutput) -> String {
         ClientOutput::Send { endpoint, request: ClientRequest { tag, body, .. } } => match body {
             Body::Hello => format!("{endpoint} <- hello ({tag})"),
             Body::Register => format!("{endpoint} <- register ({tag})"),
+            Body::AskOffer => format!("{endpoint} <- ask for an offer ({tag})"),
             Body::Write { session, sequence, acked, payload, .. } => {
                 format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", as_text(payload))
             }

@@ -1,7 +1,7 @@
 //! Offered sessions, which save a new client the commit of a registration.
 //!
-//! A member offers each new connection the id of a session. That costs no state. The first write or keep-alive with
-//! that id opens the session, in the same log entry.
+//! A member offers the id of a session to each new connection, and on request. That costs no state. The first write or
+//! keep-alive with that id opens the session, in the same log entry.
 //!
 //! # Why no request is executed twice
 //! - *An id has one client.* It consists of the member's applied index, id and incarnation, and a counter. A member

@@ -102,7 +102,7 @@ impl Sessions {
         self.pool.iter().filter_map(Session::deadline).min()
     }
 
-    /// Retries requests, ends those that have timed out, and keeps the sessions alive.
+    /// Retries requests, and ends those that have timed out.
     pub fn wake(&mut self, now: Time) {
         for session in self.pool.iter_mut().filter(|session| session.deadline().is_some_and(|at| at <= now)) {
             session.step(now, ClientInput::Wake, &mut self.outbox);

@@ -200,7 +200,7 @@ impl World {
             self.store = store;
         }
         let response = match request {
-            ClientRequest { tag, body: Body::Register, .. } => ClientResponse::Registered {
+            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => ClientResponse::Registered {
                 tag,
                 session: SessionId { index: Index(self.applied), position: 0 },
                 ttl: Span::secs(1 << 20),

@@ -208,7 +208,9 @@ impl ClientCheck {
                 self.waiting_since = now;
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
             }
-            ClientOutput::Note(ClientNote::Registered { session }) if session.is_offered() => {
+            ClientOutput::Note(ClientNote::Registered { session })
+                if session.is_offered() && !matches!(summary, InputSummary::Registered { .. }) =>
+            {
                 (self.session_active_at, self.session_ttl) = (now, self.offered_ttl);
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {
@@ -240,7 +242,9 @@ impl ClientCheck {
             Body::Close { .. } => require(client.outstanding() == 0, "closes a session that it still needs")?,
             _ => {}
         }
-        if matches!(request.body, Body::Register | Body::KeepAlive { .. }) && request.tag != self.session_request.0 {
+        if matches!(request.body, Body::Register | Body::AskOffer | Body::KeepAlive { .. })
+            && request.tag != self.session_request.0
+        {
             self.session_request = (request.tag, now);
         }
         let not_before = self.retry_not_before.remove(&request.key());
