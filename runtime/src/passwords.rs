@@ -4,9 +4,13 @@ use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, pas
 use iosdb_core::Time;
 use iosdb_gateway::{Gateway, PasswordJob, PasswordResult};
 use iosdb_net::random;
+use mio::Waker;
 use std::{
     io,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::{self, JoinHandle},
 };
 
@@ -55,18 +59,36 @@ fn run(job: PasswordJob) -> io::Result<PasswordResult> {
 
 /// Runs a gateway's password jobs, each on a new thread. Spawning a thread is far cheaper than hashing.
 #[derive(Default)]
-pub(crate) struct PasswordWorker(Option<JoinHandle<io::Result<PasswordResult>>>);
+pub(crate) struct PasswordWorker {
+    thread: Option<JoinHandle<io::Result<PasswordResult>>>,
+    is_done: Arc<AtomicBool>,
+    /// Wakes the gateway's thread at the end of a job.
+    pub(crate) waker: Option<Arc<Waker>>,
+}
 
 impl PasswordWorker {
+    pub(crate) fn has_result(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| self.is_done.load(Ordering::Acquire) || thread.is_finished())
+    }
+
     /// If the current job has ended, gives its result to the gateway. Then starts the gateway's next job, if any.
     pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
-        if let Some(thread) = self.0.take_if(|thread| thread.is_finished()) {
+        if self.has_result()
+            && let Some(thread) = self.thread.take()
+        {
             let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             gateway.finish_password_job(now, result.ok());
         }
         while let Some(job) = gateway.take_password_job() {
-            match thread::Builder::new().name("password".into()).spawn(|| run(job)) {
-                Ok(thread) => self.0 = Some(thread),
+            self.is_done = Arc::default();
+            let (is_done, waker) = (self.is_done.clone(), self.waker.clone());
+            let work = move || {
+                let result = run(job);
+                is_done.store(true, Ordering::Release);
+                waker.map_or(Ok(()), |waker| waker.wake()).and(result)
+            };
+            match thread::Builder::new().name("password".into()).spawn(work) {
+                Ok(thread) => self.thread = Some(thread),
                 Err(_) => gateway.finish_password_job(now, None),
             }
         }

@@ -254,6 +254,7 @@ fn open<S: Service + Send>(
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
     let mut clients = new_clients(0);
     clients.certificates = certificates.clone();
+    clients.password_worker.waker = Some(waker.clone());
     let has_no_journal = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,

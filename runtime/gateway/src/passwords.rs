@@ -35,8 +35,6 @@ const VERIFIED_MAX: usize = 4096;
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
 const FAILURE_PAUSE: Span = Span::millis(200);
-/// Poll interval for the result of a running job.
-const POLL_INTERVAL: Span = Span::millis(2);
 const OVERLOADED: Error = error::TOO_MANY_REQUESTS.at(Limit::Overload);
 
 /// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.
@@ -163,8 +161,8 @@ impl Passwords {
             (self.current, self.running, self.job) =
                 (address, Some((first.request, first.user, first.fingerprint)), Some(first.job));
         }
-        let end_of_pause = self.queues.values().map(|queue| queue.paused_until).min();
-        self.deadline = if self.running.is_some() { Some(now + POLL_INTERVAL) } else { end_of_pause };
+        let ends_of_pauses = self.queues.values().map(|queue| queue.paused_until);
+        self.deadline = ends_of_pauses.filter(|end| self.running.is_none() || *end > now).min();
     }
 
     /// The secret part of a new token.

@@ -87,7 +87,7 @@ pub(crate) struct Clients {
     table: Table,
     gateway: Gateway,
     router: Router,
-    password_worker: PasswordWorker,
+    pub(crate) password_worker: PasswordWorker,
     root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
@@ -210,7 +210,9 @@ impl Clients {
     }
 
     fn has_requests_to_serve(&self, now: Time) -> bool {
-        self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)
+        self.gateway.is_active()
+            || self.password_worker.has_result()
+            || self.gateway.deadline().is_some_and(|at| at <= now)
     }
 
     /// Publishes this thread's contribution to the metrics.

@@ -73,7 +73,7 @@ struct Link {
     mailbox: Mutex<Mailbox>,
     changed: Condvar,
     /// Wakes the worker.
-    waker: Waker,
+    waker: Arc<Waker>,
 }
 
 /// Ignores lock poisoning: a panic on any thread soon stops the whole member.
@@ -138,11 +138,12 @@ impl Workers {
             let mailbox =
                 Mailbox { orders, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
             let (mailbox, own_waker) = (Mutex::new(mailbox), Waker::new(poll.registry(), Source::Waker.token())?);
-            let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: own_waker });
+            let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: Arc::new(own_waker) });
             let captured = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
             let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
                 let (link, status, event_loop, new_clients) = captured;
-                let (clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
+                let (mut clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
+                clients.password_worker.waker = Some(link.waker.clone());
                 let tag = (number as u64) << WORKER_SHIFT;
                 Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
             })?;
