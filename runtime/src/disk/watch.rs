@@ -13,8 +13,8 @@
 //! does trigger the rule, and so does mounting another file system on top: the reported path then leads elsewhere.
 //! Errors that do not mean "no such file" (no permission, no `/proc`, no memory) are ignored.
 //!
-//! An idle member writes nothing, so it needs another way to notice that its disk hangs. Writes wear out cheap flash, so
-//! the probes are:
+//! An idle member writes nothing, so it needs another way to notice that its disk hangs. Writes wear out cheap flash,
+//! so the probes are:
 //! - Each check removes a directory that does not exist. That call blocks while the file system is frozen.
 //! - Every fifth check reads a block past the page cache, and syncs the unchanged directory. Both wait for the device.
 //! - Only every 600th check changes the directory before that sync, for file systems that answer both from memory.

@@ -45,3 +45,7 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
 int futimens(int file, const struct timespec times[2]) {
     return fails(file) ? -1 : REAL(futimens)(file, times);
 }
+
+int unlinkat(int directory, const char *name, int flags) {
+    return fails(directory) ? -1 : REAL(unlinkat)(directory, name, flags);
+}

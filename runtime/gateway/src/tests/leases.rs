@@ -49,13 +49,8 @@ fn keys_of_a_lease_are_deleted_at_one_revision() {
     world.wait(Span::secs(4));
     assert_eq!(time_to_live(&mut world, 7).ttl, 6);
     world.wait(Span::secs(6));
-    // The fake node has no ticks.
-    world.store.advance(&ApplyContext {
-        index: Index(99),
-        position: 0,
-        log_time: world.now,
-        caller: Default::default(),
-    });
+    // This write takes the place of a tick.
+    world.execute(iosdb_core::service::Access::Write, &crate::sessions::empty_request()).unwrap();
     let expired = time_to_live(&mut world, 7);
     assert_eq!((expired.id, expired.ttl, expired.granted_ttl), (7, -1, 0));
     let all = RangeRequest { key: bytes("a"), range_end: bytes("\0"), ..Default::default() };

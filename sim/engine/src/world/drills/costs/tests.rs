@@ -1,3 +1,5 @@
+//! Checks every row of the table, and the cost of starting and of idling.
+
 use super::*;
 use crate::choice::Chooser;
 
