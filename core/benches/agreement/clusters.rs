@@ -104,8 +104,12 @@ impl ReplicaCluster {
         }
         while !self.members.iter().any(|member| member.replica.role() == Role::Leader) {
             self.deliver_all();
-            self.now =
-                self.members.iter().map(|member| member.replica.deadline(self.now, &Default::default())).min().expect("has members");
+            self.now = self
+                .members
+                .iter()
+                .map(|member| member.replica.deadline(self.now, &Default::default()))
+                .min()
+                .expect("has members");
             for member in &mut self.members {
                 member.turn(self.now, Replica::wake);
             }
@@ -164,7 +168,9 @@ impl ReplicaCluster {
                     };
                     member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
-                member.turn(now, |replica, turn| replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Span::ZERO));
+                member.turn(now, |replica, turn| {
+                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Span::ZERO)
+                });
             }
             self.deliver_all();
         }

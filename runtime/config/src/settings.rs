@@ -171,8 +171,8 @@ settings! {
     /// The maximum payload of one batch. A larger request gets a batch of its own.
     advanced max_batch_bytes: size() => file.options.max_batch_bytes;
     /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: the
-    /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if there
-    /// are many concurrent writes.
+    /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if
+    /// recent batches were large.
     advanced batch_interval: duration() => file.options.batch_interval;
     /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
     advanced queue_max: number() => file.options.queue_max;

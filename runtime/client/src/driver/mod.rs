@@ -1,5 +1,5 @@
 //! The low-level client, for benchmarks and for services other than the store. It takes encoded requests, and its
-//! caller runs the event loop. Session keepalives are sent only while that loop runs.
+//! caller runs the event loop. An idle session expires, and the next write opens another.
 //!
 //! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
 //!
