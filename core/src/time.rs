@@ -17,6 +17,15 @@ pub struct Time(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Span(pub u64);
 
+/// The log time of the applied state, and the earliest log times at which something in it could expire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Expiries {
+    pub log_time: Time,
+    /// Nobody waits for the end of a session, so a failover may prolong it.
+    pub session: Option<Time>,
+    pub service: Option<Time>,
+}
+
 impl Time {
     pub const ZERO: Time = Time(0);
     /// Later than any deadline.

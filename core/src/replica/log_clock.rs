@@ -16,12 +16,12 @@
 //! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in two cases:
 //! - Something expires.
 //! - A failover would prolong a lease too much, because it loses the time since the last batch. The loss is at most
-//!   [`tick_interval`]. After a leader's first second, it is also at most half of its time in office. So a lease ends
+//!   [`tick_interval`]. After a leader's first tick, it is also at most half of its time in office. So a lease ends
 //!   even if leaders change all the time.
 
 use crate::{
     options::Options,
-    time::{Span, Time},
+    time::{Expiries, Span, Time},
 };
 
 /// The longest step of log time, unless two heartbeats take longer.
@@ -31,20 +31,13 @@ const TICK_MIN: Span = Span::millis(1);
 /// The bounds of the time between two ticks at which nothing expires.
 const INTERVAL_MIN: Span = Span::secs(1);
 const INTERVAL_MAX: Span = Span::secs(300);
+/// The time from an election to the first such tick.
+const FIRST_INTERVAL: Span = Span::millis(125);
 
 /// How long log time may stand still under a working leader, if something in the service expires in `left`. That is a
 /// little more than a third of `left`, so a lease that is refreshed three times per TTL needs no tick.
 pub fn tick_interval(left: Span) -> Span {
     Span(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
-}
-
-/// The log time of the applied state, and the earliest log times at which something in it could expire.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Expiries {
-    pub log_time: Time,
-    /// Nobody waits for the end of a session, so a failover may prolong it.
-    pub session: Option<Time>,
-    pub service: Option<Time>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -82,7 +75,7 @@ impl LogClock {
     /// The local time of the next tick; `None` if none is needed, or if a batch in flight already does its job.
     #[inline]
     pub(super) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
-        let time_in_office = log_time.since(self.start).max(INTERVAL_MIN);
+        let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
         let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
         let (last, at) = self.reading;
@@ -125,6 +118,13 @@ mod tests {
     fn ticks_are_frequent_only_after_the_election_and_before_the_end_of_a_lease() {
         assert_eq!(ticks(None, Some(60)), [1, 2, 4, 8, 16, 32, 43, 50, 54, 57, 59, 60]);
         assert!((288..320).contains(&ticks(None, Some(24 * 3600)).len()));
+    }
+
+    #[test]
+    fn leader_that_lasts_less_than_a_second_advances_log_time() {
+        let expiries = Expiries { service: Some(at(60)), ..Expiries::default() };
+        let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).tick_at(&expiries);
+        assert_eq!(tick, Some(at(5) + Span::millis(125)));
     }
 
     #[test]

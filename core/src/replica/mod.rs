@@ -90,7 +90,7 @@ use crate::{
     journal::{Record, Recovered, Ticket},
     message::{self, Launch, PeerMessage, Refusal, RequestKey},
     options::{NodeConfig, Options},
-    time::{Span, Time},
+    time::{Expiries, Span, Time},
 };
 use admission::ExecutionTime;
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -104,7 +104,6 @@ use leader::Leader;
 use lease::Grants;
 use links::Links;
 use log::{Log, LogEntry};
-use log_clock::Expiries;
 use quorum_read::QuorumReads;
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 use read_index::ReadIndexRequests;

@@ -20,7 +20,7 @@ use super::{
     admission::Waiter,
     admission::{ExecutionTime, Request, refuse},
     leader::Leader,
-    log_clock::{Expiries, LogClock},
+    log_clock::LogClock,
     request_queue::{BatchInputs, HasExecuted},
     turn::Turn,
 };
@@ -29,7 +29,7 @@ use crate::{
     ids::{ConnectionId, Index},
     interface::Note,
     message::Refusal,
-    time::Time,
+    time::{Expiries, Time},
     unix_time::UnixTime,
 };
 use alloc::collections::vec_deque;

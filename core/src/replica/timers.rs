@@ -4,8 +4,8 @@
 //! a variant to [`Timer`], and set its deadline in the module that uses it. The deadline of the next proposal is not
 //! in the table, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, Role, log_clock::Expiries, turn::Turn};
-use crate::time::Time;
+use super::{Replica, Role, turn::Turn};
+use crate::time::{Expiries, Time};
 use core::ops::{Index, IndexMut};
 
 #[derive(Clone, Copy, Debug)]

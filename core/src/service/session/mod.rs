@@ -59,10 +59,9 @@ use crate::{
     interface::{Note, Output},
     limits::{Limit, Limits},
     message::Refusal,
-    replica::log_clock::Expiries,
     rights::{Action, Denial, USE_OF_SESSION},
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
-    time::{Span, Time},
+    time::{Expiries, Span, Time},
     unix_time::UnixTime,
 };
 use alloc::vec::Vec;
