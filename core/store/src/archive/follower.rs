@@ -135,6 +135,8 @@ pub struct Follower {
     may_have_diverged: bool,
     /// The last base, if it is ahead of the segments. The first read starts there, only to detect a divergence.
     unverified_base: Option<Point>,
+    /// Where the archive ended at the last report, unless that has failed.
+    reported_position: Option<u64>,
     next_periodic_base: Time,
     base_retry_delay: Span,
     /// How many more reads must reach the end of the stream before the shutdown. `None` until [`Follower::drain`].
@@ -162,6 +164,7 @@ impl Follower {
             next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
             base_retry_delay: options.retry_after,
             reads_left: None,
+            reported_position: None,
             catalog,
         }
     }
@@ -196,8 +199,12 @@ impl Follower {
             }
         }
         // A report is a write, so it also advances the time of an idle cluster. That lets the end time of the archive
-        // advance too.
-        if begin(&mut self.timers.write) {
+        // advance too. To spare the members' disks, an idle cluster gets one report, just before each empty segment.
+        let position = self.catalog.end().map(|end| end.position);
+        let has_news = !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
+        let is_due = has_news || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
+        if is_due && begin(&mut self.timers.write) {
+            self.reported_position = position;
             let time = self.catalog.end().map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
@@ -216,12 +223,16 @@ impl Follower {
         self.catalog.expired(local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
     }
 
-    fn is_segment_due(&self, now: Time) -> bool {
-        let (sealed_at, was_empty) = self.sealed;
+    fn is_idle(&self) -> bool {
+        let (_, was_empty) = self.sealed;
         // The first empty segment does not wait for `empty_segment_every`. That segment proves that the archive has all
         // changes with the same timestamp as the last stored change.
-        let is_idle = was_empty && self.pages.is_empty();
-        let interval = if is_idle { self.options.empty_segment_every } else { self.options.segment_every };
+        was_empty && self.pages.is_empty()
+    }
+
+    fn is_segment_due(&self, now: Time) -> bool {
+        let (sealed_at, _) = self.sealed;
+        let interval = if self.is_idle() { self.options.empty_segment_every } else { self.options.segment_every };
         self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval
     }
 
@@ -287,6 +298,7 @@ impl Follower {
 
     fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
         self.timers.write = now + self.options.segment_every;
+        self.reported_position = reply.and(self.reported_position);
         if let Some(Page { end, .. }) = reply.map_or(Ok(None), decode_page)?.filter(|_| self.open_segment.is_none()) {
             self.open_segment = Some(Period { start: end, end });
             self.needs_base_from = Some(end.position);
