@@ -199,7 +199,7 @@ impl<S: Service> Node<S> {
         if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, reads_max, out) {
             return Err(Refusal::OVERLOADED);
         }
-        self.replica.pin_snapshot(self.now);
+        self.replica.pin_snapshot(self.now, block.number == 0);
         self.block_requests.push(block);
         Ok(None)
     }
@@ -242,6 +242,9 @@ impl<S: Service> Node<S> {
                 self.with_turn(out, |replica, turn| replica.send_block(turn, seal, number, read));
                 continue;
             };
+            if number + 1 == seal.blocks() && read != BlockRead::Failed {
+                self.replica.unpin_snapshot();
+            }
             let response = match read {
                 BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
                 // The client retries after a backoff.

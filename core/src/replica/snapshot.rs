@@ -73,6 +73,8 @@ pub(super) struct Snapshots {
     peer_served_at: Option<Time>,
     /// When a client last asked for a block.
     client_served_at: Option<Time>,
+    /// The copies that clients have begun and not finished. A miscount only delays a backup, or restarts one.
+    client_copies: u32,
     /// When a peer last asked for an evicted batch.
     pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
@@ -377,8 +379,16 @@ impl Replica {
     }
 
     /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
-    pub fn pin_snapshot(&mut self, now: Time) {
+    pub fn pin_snapshot(&mut self, now: Time, is_first_block: bool) {
+        let copies =
+            if self.is_recent(self.snapshots.client_served_at, now) { self.snapshots.client_copies } else { 0 };
+        self.snapshots.client_copies = copies.saturating_add(is_first_block.into()).max(1);
         self.snapshots.client_served_at = Some(now);
+    }
+
+    /// Records that a client has got the last block.
+    pub fn unpin_snapshot(&mut self) {
+        self.snapshots.client_copies = self.snapshots.client_copies.saturating_sub(1);
     }
 
     // ---- Taking snapshots, and compaction.
@@ -424,7 +434,8 @@ impl Replica {
         let is_peer_copying = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
-        let is_client_copying = self.is_recent(self.snapshots.client_served_at, now);
+        let is_client_copying =
+            self.snapshots.client_copies > 0 && self.is_recent(self.snapshots.client_served_at, now);
         let by_log_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
         let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
         by_log_length
