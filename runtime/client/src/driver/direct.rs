@@ -69,25 +69,34 @@ pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) ->
         Body::Relay { request, .. } => is_query(request),
         body => matches!(body, Body::Hello | Body::Members),
     };
-    let attempt =
-        |timeout| DirectConnection::open(&target, timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(request);
-    reconnecting(timeout, attempt, |error| {
-        may_repeat && matches!(error, AskError::NoAnswer(error) if error.is_hang_up())
-    })
+    let request = request.clone();
+    let attempt = move |timeout| {
+        DirectConnection::open(&target, timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(&request)
+    };
+    let is_hang_up = |error: &AskError| matches!(error, AskError::NoAnswer(error) if error.is_hang_up());
+    if may_repeat { reconnecting(timeout, attempt, is_hang_up) } else { attempt(timeout) }
 }
 
-/// Calls `attempt` with the remaining time, and again if it fails with a hang-up.
-fn reconnecting<T, E>(
+/// Calls `attempt` with the remaining time. A balancer may choose a dead or frozen member, so another attempt begins
+/// after a hang-up, and beside a silent one.
+fn reconnecting<T: Send + 'static, E: Send + 'static>(
     timeout: Span,
-    attempt: impl Fn(Span) -> Result<T, E>,
+    attempt: impl Fn(Span) -> Result<T, E> + Send + Sync + 'static,
     is_hang_up: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
-    let mut clock = Clock::default();
-    let deadline = clock.now() + timeout;
-    (0..RECONNECTS_MAX).fold(attempt(timeout), |result, _| match result {
-        Err(error) if is_hang_up(&error) && clock.now() < deadline => attempt(deadline.since(clock.now())),
-        result => result,
-    })
+    let deadline = Clock::default().now() + timeout;
+    let remaining = move || deadline.since(Clock::default().now());
+    // No attempt begins right at the deadline, where its error would hide that of the first.
+    let delay = Span(timeout.0 / 9 * 2);
+    let mut race = Race::new(vec![String::new(); 1 + RECONNECTS_MAX], move |_| attempt(remaining())).with_delay(delay);
+    let (_, mut result) = race.next().expect("each attempt has a result");
+    while result.as_ref().is_err_and(&is_hang_up)
+        && remaining() > Span::ZERO
+        && let Some((_, next)) = race.next()
+    {
+        result = next;
+    }
+    result
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -143,8 +152,9 @@ impl DirectConnection {
 
     /// Like [`DirectConnection::to_member`], and also returns who has answered. Behind a balancer, that varies.
     pub fn identify(cluster: ClusterId, target: &Target, timeout: Span) -> Result<(Self, NodeId), MemberError> {
-        let attempt = |timeout| {
-            let mut connection = Self::open(target, timeout)?;
+        let target = target.clone();
+        let attempt = move |timeout| {
+            let mut connection = Self::open(&target, timeout)?;
             match connection.handshake()? {
                 ClientResponse::Members { node, cluster: Some(actual), .. } if actual.id == cluster => {
                     Ok((connection, node))

@@ -22,12 +22,28 @@ pub struct Race<T> {
     results: Receiver<(String, T)>,
     clock: Clock,
     deadline: Time,
+    delay: Span,
 }
 
 impl<T: Send + 'static> Race<T> {
     pub fn new(addresses: impl IntoIterator<Item = String>, ask: impl Fn(&str) -> T + Send + Sync + 'static) -> Self {
         let (unasked, (sender, results)) = (addresses.into_iter().collect(), channel());
-        Self { unasked, ask: Arc::new(ask), open: 0, sender, results, clock: Clock::default(), deadline: Time::NEVER }
+        let delay = ClientOptions::default().race_after;
+        Self {
+            delay,
+            unasked,
+            ask: Arc::new(ask),
+            open: 0,
+            sender,
+            results,
+            clock: Clock::default(),
+            deadline: Time::NEVER,
+        }
+    }
+
+    /// Sets the time after which the next address is asked.
+    pub(super) fn with_delay(self, delay: Span) -> Self {
+        Self { delay, ..self }
     }
 
     /// Asks all remaining addresses now, and ends the race after `time` at the latest.
@@ -66,7 +82,7 @@ impl<T: Send + 'static> Iterator for Race<T> {
         }
         while self.open > 0 {
             let now = self.clock.now();
-            let limit = if self.unasked.is_empty() { self.deadline } else { now + ClientOptions::default().race_after };
+            let limit = if self.unasked.is_empty() { self.deadline } else { now + self.delay };
             match self.results.recv_timeout(until(now, limit)) {
                 Ok(result) => {
                     self.open -= 1;
