@@ -697,8 +697,11 @@ impl Driver {
             enqueue_once(&mut self.connections_to_flush, has_unsent, key);
         }
         match read {
-            // The credentials were rejected. Drop the connection, so that the next request retries the login.
-            Ok(()) if is_login_rejected => _ = self.drop_connection(key),
+            // The credentials were rejected. Drop all connections, so that the next request retries the login.
+            Ok(()) if is_login_rejected => {
+                let keys: Vec<u64> = self.connections.iter().map(|(key, _)| key).collect();
+                keys.into_iter().for_each(|key| _ = self.drop_connection(key));
+            }
             Ok(()) if stream.is_readable() => {
                 *is_ready = true;
                 self.ready_connections.push(key);
