@@ -103,8 +103,8 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
             // A run with users gets none either, because a denied write would be mistaken for the end of a failover.
             scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
-            // A client that reaches only one member has no failover if that member leads.
-            scenario.has_calm_stretch &= scenario.cluster.reach != Reach::One;
+            // The times of failovers are those of clients that reach every member.
+            scenario.has_calm_stretch &= scenario.cluster.reach == Reach::All;
             scenario
         }
         Profile::Beyond => {
