@@ -301,7 +301,7 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
         },
         (_, OperationReply::Lease { ttl, left, keys, .. }) => {
             let text = format!("{} of {ttl} left", Span::millis(left.0 / 1_000_000)).into_bytes();
-            keys.items().fold(text, |text, key| [&text, &b"\n"[..], key].concat())
+            [&text[..]].into_iter().chain(keys.items()).collect::<Vec<_>>().join(&b'\n')
         }
         (_, OperationReply::Leases { leases, more }) => {
             *is_complete &= !more;
