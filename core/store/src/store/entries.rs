@@ -200,7 +200,7 @@ impl Eq for Entries {}
 mod tests {
     use super::*;
     use crate::{Metadata, store::Position};
-    use alloc::{boxed::Box, format, string::String};
+    use alloc::{format, string::String};
     use iosdb_core::Revision;
     use rand_chacha::{
         ChaCha8Rng,
@@ -209,13 +209,7 @@ mod tests {
 
     fn entry(key: &str, version: u64) -> Entry {
         let metadata = Metadata { created: Revision(1), modified: Revision(1), version, ..Metadata::default() };
-        Entry::new(
-            xxh3_64(key.as_bytes()),
-            Box::from(version.to_le_bytes()),
-            metadata,
-            Position::NONE,
-            Default::default(),
-        )
+        Entry::new(xxh3_64(key.as_bytes()), version.to_le_bytes().into(), metadata, Position::NONE, Default::default())
     }
 
     /// Random insertions, changes and removals must have the same result as in a plain map.

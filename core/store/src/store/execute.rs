@@ -12,7 +12,7 @@ use crate::{
     Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, Stamp, reply::Writer,
     request::RAISED_REVISION_MAX, stream::StreamChange, watch::deletion_bytes,
 };
-use alloc::{boxed::Box, format, string::ToString, vec::Vec};
+use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
 use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
 use xxhash_rust::xxh3::xxh3_64;
@@ -88,7 +88,7 @@ impl Store {
                 Operation::PutSequential { prefix, value, lease } => {
                     let name = format!("{:016x}{:04x}", execution.revision.0, execution.operation_count);
                     let key = [prefix, name.as_bytes()].concat();
-                    self.write(execution, &key, value, PutLease::To(lease))?;
+                    self.write(execution, &key, value.into(), PutLease::To(lease))?;
                     writer.created_key(&key);
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
@@ -153,15 +153,15 @@ impl Store {
         if let Some(value) = value
             && !previous
         {
-            self.write(execution, key, value, lease)?;
+            self.write(execution, key, value.into(), lease)?;
             return writer.written(None);
         }
         let before = self.entries.get(key).cloned();
         let new_value = match (value, &before) {
-            (Some(value), _) => value,
+            (Some(value), _) => value.into(),
             (None, Some(entry)) => {
                 writer.reserve_bytes(entry.value.len())?;
-                &*entry.value
+                entry.value.clone()
             }
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
         };
@@ -174,7 +174,7 @@ impl Store {
         &mut self,
         execution: &Execution<'_>,
         key: &[u8],
-        value: &[u8],
+        value: Arc<[u8]>,
         lease: PutLease,
     ) -> Result<(), ExecutionError> {
         let modified = execution.revision;
@@ -195,7 +195,7 @@ impl Store {
             }
             let PutLease::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
             let metadata = Metadata { created: modified, modified, version: 1, lease };
-            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), metadata, change, stamp));
+            self.create(key.clone(), key_hash, Entry::new(key_hash, value, metadata, change, stamp));
             self.history.push(modified, key, None, false, stamp);
             return Ok(());
         };
@@ -209,7 +209,7 @@ impl Store {
         }
         let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
-        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change, stamp));
+        let before = mem::replace(entry, Entry::new(key_hash, value, metadata, change, stamp));
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
@@ -272,7 +272,7 @@ impl Store {
             }
         };
         let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
-        self.write(execution, key, sum.to_string().as_bytes(), lease)?;
+        self.write(execution, key, sum.to_string().as_bytes().into(), lease)?;
         writer.number(sum);
         Ok(())
     }

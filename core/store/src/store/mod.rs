@@ -32,7 +32,7 @@ use crate::{
     reply::{self, Writer},
     request,
 };
-use alloc::{boxed::Box, collections::BTreeSet, string::ToString, vec::Vec};
+use alloc::{collections::BTreeSet, string::ToString, sync::Arc, vec::Vec};
 use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
@@ -128,7 +128,8 @@ pub struct Store {
 /// The value of a key, with its metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Entry {
-    value: Box<[u8]>,
+    /// Shared, so that neither a snapshot in progress nor a put that keeps the value has to copy it.
+    value: Arc<[u8]>,
     metadata: Metadata,
     /// The history position of the change that wrote this entry.
     change: Position,
@@ -139,7 +140,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn new(key_hash: u64, value: Box<[u8]>, metadata: Metadata, change: Position, stamp: PackedStamp) -> Self {
+    fn new(key_hash: u64, value: Arc<[u8]>, metadata: Metadata, change: Position, stamp: PackedStamp) -> Self {
         let Metadata { created, modified, version, lease } = metadata;
         let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
         let hash = xxh3_64_with_seed(&value, words ^ stamp.bits());

@@ -27,7 +27,7 @@ use crate::{
     Metadata,
     codec::{Codec, Cursor, push_bytes, push_words},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Revision, Span, Time,
@@ -217,5 +217,5 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
 fn decode_entry(key_hash: u64, part: &mut Cursor<'_>, stamps: &Stamps) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
     let (change, stamp) = (Position(part.u64()?), stamps.decode(part)?);
-    Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change, stamp))
+    Some(Entry::new(key_hash, part.rest().into(), metadata, change, stamp))
 }

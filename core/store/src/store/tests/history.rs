@@ -62,7 +62,7 @@ fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapsho
     let position = Position(iosdb_core::service::SNAPSHOT_COUNTER_MAX);
     store.replace(
         &Key::new(b"k"),
-        Entry::new(xxh3_64(b"k"), Box::default(), Metadata::default(), position, Default::default()),
+        Entry::new(xxh3_64(b"k"), Arc::default(), Metadata::default(), position, Default::default()),
     );
     store.prepare_restore(RestoredLeases::Keep);
     store.snapshot_begin();

@@ -99,7 +99,7 @@ fn a_client_with_many_program_names_cannot_fill_the_author_table_and_unused_auth
 
 #[test]
 fn a_stamp_adds_at_most_16_bytes_to_a_change() {
-    type PlainEntry = (Box<[u8]>, Metadata, Position, u64);
+    type PlainEntry = (Arc<[u8]>, Metadata, Position, u64);
     type PlainChange = (Revision, Key, Option<PlainEntry>, bool);
     // A change that creates a key also adds an `Entry`, so the cost is 8 bytes in the change plus 8 in the entry.
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
