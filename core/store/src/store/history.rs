@@ -9,12 +9,12 @@
 //! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
 //! can observe them.
 
-use super::{Entry, key::Key, stamps::PackedStamp};
+use super::{Entry, deletions::Deletions, key::Key, stamps::PackedStamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
-use core::ops::{Bound, Range};
+use core::ops::Range;
 use iosdb_core::{
     Revision,
     audit::{self, AuditResult},
@@ -131,7 +131,7 @@ pub(super) struct History {
     first: u64,
     end: u64,
     compacted: Revision,
-    deleted_keys: BTreeMap<Key, Position>,
+    deleted_keys: Deletions,
     bytes: u64,
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
@@ -182,7 +182,7 @@ impl History {
             first,
             end: first,
             compacted,
-            deleted_keys: BTreeMap::new(),
+            deleted_keys: Deletions::default(),
             bytes: 0,
             fingerprint: 0,
             unwritten: 0..0,
@@ -282,20 +282,23 @@ impl History {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
 
-    /// The deleted keys that have a change in memory, starting at `from`. Each comes with the position of its latest
-    /// change.
-    pub fn deleted_keys<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
-        self.deleted_keys.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
+    /// The absent keys that were deleted at `oldest` or later, starting at `from`, each with the deletion's position.
+    pub fn deleted_keys<'h>(
+        &'h self,
+        from: &Key,
+        oldest: Position,
+    ) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
+        self.deleted_keys.range(from, oldest)
     }
 
     /// The revision at which a key was deleted, if the key is still absent and the deletion is retained.
     pub fn deleted_at(&self, key: &Key) -> Option<Revision> {
-        self.deleted_keys.get(key).and_then(|position| Some(self.get(*position)?.revision))
+        self.deleted_keys.get(key).and_then(|position| Some(self.get(position)?.revision))
     }
 
     /// The position at which an absent key was deleted, if that change is in memory.
     pub fn deletion_of(&self, key: &Key) -> Option<Position> {
-        self.deleted_keys.get(key).copied()
+        self.deleted_keys.get(key)
     }
 
     /// The position of the previous change of the same key. `None` if there is none, or if the change at `position` is
@@ -448,7 +451,7 @@ impl History {
         }
         let deleted = latest_by_key.iter().filter(|(_, (_, is_deletion))| *is_deletion);
         let deleted: Vec<_> = deleted.map(|(key, (position, _))| (*key, *position)).collect();
-        audit::compare("deleted keys", self.deleted_keys(Bound::Unbounded).collect(), deleted)?;
+        audit::compare("deleted keys", self.deleted_keys(&Key::new(b""), Position(0)).collect(), deleted)?;
         audit::require(has_snapshot || self.unwritten.is_empty(), "changes are kept for a snapshot that has ended")?;
         let freed = self.freed_until.min(self.unwritten.end).saturating_sub(self.unwritten.start);
         audit::compare("changes saved for a snapshot", self.saved.len() as u64, freed)?;

@@ -5,6 +5,7 @@
 mod authors;
 mod changes;
 mod cost;
+mod deletions;
 mod entries;
 mod events;
 mod execute;

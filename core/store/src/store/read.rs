@@ -260,29 +260,24 @@ impl Store {
     fn scan<'s>(&'s self, keys: Keys<'s>, view: ReadView) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
         let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
-        // A read of the current state skips deleted keys.
-        let reads_past = view.revision < history.latest();
-        let mut deleted_keys = history.deleted_keys(Bound::Included(&from)).take_while(move |_| reads_past).peekable();
-        // Members differ in how many compacted deletions they still have in memory. So that all members visit the same
-        // keys, a compacted deletion is skipped unless it is newer than the view.
-        let is_compacted = view.revision < history.compacted();
-        let first_deletion = if is_compacted { history.first_at(view.revision.next()) } else { history.first() };
+        // A key that was deleted before the view is absent in it.
+        let first_deletion = (view.revision < history.latest()).then(|| history.first_at(view.revision.next()));
+        let mut deleted_keys = first_deletion.map(|first| history.deleted_keys(&from, first).peekable());
         let entry_in_view = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
         let entries = core::iter::from_fn(move || {
-            let is_current_key_next = match (current.peek(), deleted_keys.peek()) {
+            let is_current_key_next = match (current.peek(), deleted_keys.as_mut().and_then(|keys| keys.peek())) {
                 (Some((one, _)), Some((other, _))) => one < other,
                 (one, _) => one.is_some(),
             };
             if !is_current_key_next {
-                let (key, latest) = deleted_keys.next()?;
-                return Some((key, (latest >= first_deletion).then(|| entry_in_view(latest).flatten())));
+                let (key, latest) = deleted_keys.as_mut()?.next()?;
+                return Some((key, entry_in_view(latest).flatten()));
             }
             let (key, entry) = current.next()?;
             let is_included = view.includes(entry.metadata.modified, entry.change);
-            Some((key, Some(if is_included { Some(entry) } else { entry_in_view(entry.change).flatten() })))
+            Some((key, if is_included { Some(entry) } else { entry_in_view(entry.change).flatten() }))
         });
-        // In each item, an outer `None` marks a deleted key that is skipped.
-        entries.take_while(move |(key, _)| keys.contains(key.as_slice())).filter_map(|(key, entry)| Some((key, entry?)))
+        entries.take_while(move |(key, _)| keys.contains(key.as_slice()))
     }
 }
 

@@ -69,16 +69,14 @@ impl Store {
     fn known_keys<'s>(&'s self, keys: Keys<'s>) -> impl Iterator<Item = KnownKey<'s>> {
         let from = Key::new(keys.first());
         let mut existing = self.entries.range(Bound::Included(&from)).peekable();
-        let mut deleted = self.history.deleted_keys(Bound::Included(&from)).peekable();
+        let mut deleted = self.history.deleted_keys(&from, self.history.first()).peekable();
         let merged = core::iter::from_fn(move || {
             match existing.next_if(|(key, _)| deleted.peek().is_none_or(|(other, _)| key < other)) {
                 Some((key, entry)) => Some((key, Some(entry), entry.change)),
                 None => deleted.next().map(|(key, position)| (key, None, position)),
             }
         });
-        merged
-            .take_while(move |(key, ..)| keys.contains(key.as_slice()))
-            .filter(|(_, entry, latest)| entry.is_some() || *latest >= self.history.first())
+        merged.take_while(move |(key, ..)| keys.contains(key.as_slice()))
     }
 
     /// The revision at which an absent key was deleted, if that deletion is still in the history. The changes of the

@@ -164,14 +164,14 @@ impl Execution<'_> {
     }
 
     /// The keys within `keys` that a read visits. Each counts against the work limits. Every read visits the keys that
-    /// exist now. A read of an earlier state also visits the keys in the history. So the result includes every key
+    /// exist now. A read of an earlier state also visits the keys changed since. So the result includes every key
     /// within `keys` that existed at `at`.
     fn visited_keys(&self, keys: Keys<'_>, at: Revision, seen_changes: u64) -> Vec<VisitedKey> {
         let entries = self.entries_at(at, seen_changes);
         let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));
         let mut visited: BTreeSet<&[u8]> = existing.map(|entry| &entry.key[..]).collect();
         if self.has_changed_since(at) {
-            let changes = self.model.changes_in(self.state.oldest.min(at.next()), self.state.revision.next()).iter();
+            let changes = self.model.changes_in(at.next(), self.state.revision.next()).iter();
             let changed = changes.chain(&self.changes).map(|change| &change.after.key[..]);
             visited.extend(changed.filter(|key| keys.contains(key)));
         }
