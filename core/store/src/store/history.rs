@@ -31,8 +31,6 @@ const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
 const CHANGE_BYTES: u64 = 160;
 /// Maximum number of changes that are freed at once. That takes about a millisecond.
 const FREED_CHANGES_MAX: u64 = 2048;
-/// A `skip` link spans at most this many changes of the same key.
-const SKIP_COUNT_MAX: u32 = 1 << 10;
 
 /// The position of a change, counted from the first change of the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -97,8 +95,8 @@ impl Change {
 struct Links {
     next: u32,
     previous: u32,
-    /// Distance to the change of this key that is `skip_count` changes older. It speeds up reads of old revisions of a
-    /// frequently written key.
+    /// Distance to the change of this key that is `skip_count` changes older. Two adjacent skips of equal count are
+    /// joined, as in a skew-binary list. So a search among the changes of a key takes logarithmic time.
     skip: u32,
     skip_count: u32,
 }
@@ -279,7 +277,13 @@ impl History {
     /// Prefetches the memory that the next change of a key will access. `latest` is the key's latest change. The result
     /// serves only to keep the compiler from removing the read.
     pub fn prefetch(&self, latest: Position) -> u32 {
-        if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
+        let is_retained = (self.first..self.end).contains(&latest.0);
+        if is_retained { self.links_after_skip(latest).map_or(0, |links| links.skip) } else { 0 }
+    }
+
+    /// The links of the change that `position` skips to, if that change is in memory.
+    fn links_after_skip(&self, position: Position) -> Option<&Links> {
+        position.back(self.links(position).skip).filter(|it| it.0 >= self.freed_until).map(|it| self.links(it))
     }
 
     /// The absent keys that were deleted at `oldest` or later, starting at `from`, each with the deletion's position.
@@ -360,12 +364,10 @@ impl History {
         let distance = (self.end - previous.0) as u32;
         let earlier = self.links_mut(previous);
         earlier.next = distance;
-        let extended_skip = if earlier.skip != 0 && earlier.skip_count < SKIP_COUNT_MAX {
-            earlier.skip.checked_add(distance)
-        } else {
-            None
-        };
-        let (skip, skip_count) = extended_skip.map_or((distance, 1), |skip| (skip, earlier.skip_count + 1));
+        let Links { skip, skip_count, .. } = *earlier;
+        let equal = self.links_after_skip(previous).filter(|further| further.skip_count == skip_count);
+        let joined = equal.and_then(|further| distance.checked_add(skip)?.checked_add(further.skip));
+        let (skip, skip_count) = joined.map_or((distance, 1), |skip| (skip, 2 * skip_count + 1));
         Links { next: 0, previous: distance, skip, skip_count }
     }
 
