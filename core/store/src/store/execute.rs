@@ -3,7 +3,7 @@
 
 use super::{
     ALARMS_MAX, Entry, Store,
-    history::{Position, ReadView},
+    history::{FREED_BYTES_PER_REQUEST, Position, ReadView},
     key::Key,
     leases::{Expiry, TTL_MAX, TTL_MIN},
     read::Pagination,
@@ -32,7 +32,7 @@ struct Execution<'a> {
 
 impl Store {
     pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        let start = self.history.end();
+        let (start, bytes) = (self.history.end(), self.bytes + self.history.bytes());
         let mut execution = Execution {
             at,
             revision: Revision(self.revision.0 + 1),
@@ -46,18 +46,23 @@ impl Store {
             self.undo(start);
             writer.refuse(&error);
         }
-        self.end_changes(start, execution.revision);
+        self.end_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));
     }
 
-    /// If any key has changed since `start`, advances the store to `revision` and trims the history.
-    pub(super) fn end_changes(&mut self, start: Position, revision: Revision) {
+    /// If any key has changed since `start`, advances the store to `revision` and trims the history. The store
+    /// and its history have grown by `added_bytes`.
+    pub(super) fn end_changes(&mut self, start: Position, revision: Revision, added_bytes: u64) {
         if self.history.end() != start {
             self.revision = revision;
             self.count_authors(start);
             self.history.trim(self.history_bytes, revision);
         }
         self.stamps.authors.collect(self.history.compacted());
-        self.history.free(self.compacted_bytes_max());
+        self.free_compacted(added_bytes + FREED_BYTES_PER_REQUEST);
+    }
+
+    pub(super) fn free_compacted(&mut self, bytes: u64) {
+        self.history.free(self.compacted_bytes_max(), bytes);
         self.stamps.authors.free_retired(self.history.oldest_in_memory());
     }
 
@@ -351,7 +356,7 @@ impl Store {
             let revision = Revision(self.revision.0 + 1);
             self.stamps.begin_as(Stamp { time: self.stamps.now, author: Author::LeaseExpiry });
             deleted_count += 1 + self.end_lease(lease, revision);
-            self.end_changes(start, revision);
+            self.end_changes(start, revision, 0);
         }
     }
 

@@ -29,8 +29,10 @@ const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
 /// Bytes charged for each change, in addition to its key and the replaced value. This is close to the real overhead.
 /// All members must use the same number, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
-/// Maximum number of changes that are freed at once. That takes about a millisecond.
-const FREED_CHANGES_MAX: u64 = 2048;
+/// Bytes of compacted changes that are freed in one step. That takes about a millisecond.
+pub(super) const FREED_BYTES_PER_STEP: u64 = 320 << 10;
+/// A request frees as many bytes of compacted changes as it has added to the store, and this many more.
+pub(super) const FREED_BYTES_PER_REQUEST: u64 = 4 << 10;
 
 /// The position of a change, counted from the first change of the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -504,11 +506,11 @@ impl History {
         self.compacted_bytes > bytes_max
     }
 
-    /// Frees the oldest compacted changes until at most `bytes_max` bytes of them remain. The work per call is bounded.
+    /// Frees the oldest compacted changes until at most `bytes_max` bytes of them remain, or `amount` bytes are freed.
     #[inline]
-    pub fn free(&mut self, bytes_max: u64) {
-        let end = self.freed_until + FREED_CHANGES_MAX;
-        while self.can_free(bytes_max) && self.freed_until < end {
+    pub fn free(&mut self, bytes_max: u64, amount: u64) {
+        let bytes_max = bytes_max.max(self.compacted_bytes.saturating_sub(amount));
+        while self.can_free(bytes_max) {
             let (chunk, index) = (&mut self.chunks[0], (self.freed_until % CHUNK_SIZE) as usize);
             let change = chunk.changes[index].take().expect("the change is still in memory");
             if change.is_deletion && chunk.links[index].next == 0 {

@@ -448,7 +448,7 @@ impl Service for Store {
     }
 
     fn free_garbage(&mut self) {
-        self.history.free(self.compacted_bytes_max());
+        self.free_compacted(history::FREED_BYTES_PER_STEP);
     }
 
     fn oldest(&self) -> Revision {

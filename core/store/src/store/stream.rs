@@ -309,7 +309,7 @@ impl Store {
         self.revision = revision;
         let configured_history_bytes = self.history_bytes;
         self.history_bytes = if keeps_history { configured_history_bytes } else { 0 };
-        self.end_changes(start, revision);
+        self.end_changes(start, revision, self.history.bytes());
         self.history_bytes = configured_history_bytes;
         Some(())
     }

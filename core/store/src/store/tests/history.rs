@@ -128,7 +128,7 @@ fn a_large_compaction_is_freed_in_steps() {
         store.free_garbage();
         steps += 1;
     }
-    assert_eq!((steps, store.oldest(), store.oldest_in_memory()), (5, Revision(9_000), Revision(9_000)));
+    assert_eq!((steps, store.oldest(), store.oldest_in_memory()), (6, Revision(9_000), Revision(9_000)));
 }
 
 #[test]
@@ -147,6 +147,7 @@ fn a_slow_snapshot_keeps_only_the_changes_that_it_writes() {
     let at_once = write_snapshot(&mut harness.store.clone());
     (0..1000).for_each(|_| _ = harness.run(&[put(b"k", b"new")]));
     harness.run(&[Operation::Compact { revision: Revision(1000) }]);
+    harness.store.free_garbage();
     assert_eq!(harness.store.oldest_in_memory(), Revision(1000));
     assert_eq!(write_snapshot(&mut harness.store), at_once);
 }
