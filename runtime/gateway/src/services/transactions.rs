@@ -22,7 +22,7 @@ use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Maximum total number of compares and operations in a transaction, including its nested transactions.
 const PARTS_MAX: usize = 1 << 16;
@@ -65,7 +65,6 @@ fn length_delimited_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u
 pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, Error> {
     // The store gets up to two extra operations: the transaction itself, and `Operation::AllowLarge`.
     let count = 2 + check_operations(transaction, list_max)?;
-    // `check_writes` compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
@@ -107,12 +106,35 @@ fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Err
 struct Writes<'a> {
     put_keys: BTreeSet<&'a [u8]>,
     deleted_ranges: Vec<Keys<'a>>,
+    /// The single keys among `deleted_ranges`.
+    deleted_keys: BTreeSet<&'a [u8]>,
+    /// The union of the bounded `deleted_ranges`, as disjoint intervals from a first key to an end.
+    deleted_intervals: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
 impl<'a> Writes<'a> {
+    fn delete(&mut self, keys: Keys<'a>) {
+        self.deleted_ranges.push(keys);
+        match keys {
+            Keys::One(key) => _ = self.deleted_keys.insert(key),
+            Keys::Between(mut first, mut end) if first < end => {
+                while let Some((&other_first, &other_end)) =
+                    self.deleted_intervals.range::<&[u8], _>(..=end).next_back()
+                    && other_end >= first
+                {
+                    self.deleted_intervals.remove(other_first);
+                    (first, end) = (first.min(other_first), end.max(other_end));
+                }
+                self.deleted_intervals.insert(first, end);
+            }
+            // etcd treats the range end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
+            Keys::Between(..) | Keys::From(_) => {}
+        }
+    }
+
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        // etcd's check treats the range end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
-        let is_deleted = self.deleted_ranges.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
+        let interval = self.deleted_intervals.range::<&[u8], _>(..=key).next_back();
+        let is_deleted = self.deleted_keys.contains(key) || interval.is_some_and(|(_, end)| key < *end);
         if self.put_keys.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
 
@@ -129,17 +151,18 @@ impl<'a> Writes<'a> {
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut writes = Writes::default();
-    writes.deleted_ranges.extend(requests().filter_map(|request| match request {
-        Request::RequestDeleteRange(delete) => Some(keys(&delete.key, &delete.range_end)),
-        _ => None,
-    }));
+    for request in requests() {
+        if let Request::RequestDeleteRange(delete) = request {
+            writes.delete(keys(&delete.key, &delete.range_end));
+        }
+    }
     for request in requests() {
         let Request::RequestTxn(nested) = request else { continue };
         let (then, otherwise) = (check_writes(&nested.success)?, check_writes(&nested.failure)?);
         for key in then.put_keys.union(&otherwise.put_keys) {
             writes.put(key)?;
         }
-        writes.deleted_ranges.extend(then.deleted_ranges.into_iter().chain(otherwise.deleted_ranges));
+        then.deleted_ranges.into_iter().chain(otherwise.deleted_ranges).for_each(|keys| writes.delete(keys));
     }
     for request in requests() {
         if let Request::RequestPut(put) = request {
