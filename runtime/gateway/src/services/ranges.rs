@@ -327,6 +327,7 @@ impl PartialRange {
         let (mut charged_pairs, mut charged_bytes) = (0, 0);
         // Reserve memory up front only if there is no limit or filter. Only then is the key count the result's size.
         let (mut may_reserve, mut reserved_bytes) = (request.limit <= 0 && !is_filtered(request), 0);
+        let mut page_starts = Vec::new();
         while self.read_page(call, request, snapshot).await? {
             if std::mem::take(&mut may_reserve) && self.is_long() {
                 reserved_bytes = self.reserve_all(call, request, snapshot).await?;
@@ -334,11 +335,18 @@ impl PartialRange {
             if self.drop_beyond_limit(request) {
                 call.release_memory(charged_bytes);
                 (charged_pairs, charged_bytes) = (0, 0);
+                page_starts.clear();
             }
+            page_starts.push(charged_pairs);
             let bytes = self.response.kvs[charged_pairs..].iter().map(memory_of).sum::<usize>();
             (charged_pairs, charged_bytes) = (self.response.kvs.len(), charged_bytes + bytes);
             call.charge_reply(bytes.saturating_sub(reserved_bytes))?;
             reserved_bytes = reserved_bytes.saturating_sub(bytes);
+            if !truncates_before_sort(request) {
+                // A merge sort that is spread over the pages. The library's sort finds the runs that are sorted.
+                let merged_pages = 1 << page_starts.len().trailing_zeros();
+                sort(order(request), &mut self.response.kvs[page_starts[page_starts.len() - merged_pages]..]);
+            }
         }
         self.arrange(request);
         Ok(std::mem::take(&mut self.response.kvs))
