@@ -73,9 +73,9 @@ impl<W: Ord + Copy> KeyIndex<W> {
         } else {
             let (watchers, last_ending_unfound) = ([watcher].into(), (0, None));
             self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
-            // Rebuild once the length of `recent` exceeds the square root of the index size. That threshold keeps both
-            // the linear search of `recent` cheap and rebuilds rare.
-            if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
+            // Rebuild once the length of `recent` exceeds four square roots of the index size. That threshold keeps
+            // both the linear search of `recent` cheap and rebuilds rare.
+            if self.recent.len() > 8 && self.recent.len().pow(2) > 16 * self.sorted.len() {
                 self.rebuild();
             }
         }
@@ -112,7 +112,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
     /// Starts a search for several keys.
     pub fn search(&mut self) -> Search<'_, W> {
         self.search_count += 1;
-        Search { index: self }
+        Search { index: self, recent_visits: 0 }
     }
 
     fn rebuild(&mut self) {
@@ -134,7 +134,16 @@ impl<W: Ord + Copy> KeyIndex<W> {
             [Some(middle), self.compute_last_ending(begin, middle), self.compute_last_ending(middle + 1, end)];
         let last_ending = self.last_ending_of(candidates).expect("the middle is always a candidate");
         self.sorted[middle].last_ending = last_ending;
+        self.update_unfound(begin, end);
         Some(last_ending)
+    }
+
+    /// Sets `last_ending_unfound` for the subtree `sorted[begin..end]`, from its root and its two halves.
+    fn update_unfound(&mut self, begin: usize, end: usize) {
+        let middle = begin.midpoint(end);
+        let root = Some(middle).filter(|_| self.sorted[middle].last_found_by < self.search_count);
+        let candidates = [root, self.last_ending_unfound(begin, middle), self.last_ending_unfound(middle + 1, end)];
+        self.sorted[middle].last_ending_unfound = (self.search_count, self.last_ending_of(candidates));
     }
 
     fn last_ending_of(&self, candidates: [Option<usize>; 3]) -> Option<usize> {
@@ -158,11 +167,17 @@ impl<W: Ord + Copy> KeyIndex<W> {
 /// later lookups, which avoids O(keys * intervals) time.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
+    recent_visits: usize,
 }
 
 impl<W: Ord + Copy> Search<'_, W> {
     /// Calls `visit` for each watcher whose interval contains `key`. Skips intervals that this search has found before.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
+        // A search for many keys pays for a rebuild, so that it need not visit all recent intervals for each key.
+        self.recent_visits += self.index.recent.len();
+        if !self.index.recent.is_empty() && self.recent_visits > 8 * self.index.sorted.len() {
+            self.index.rebuild();
+        }
         self.find_in(0, self.index.sorted.len(), key, visit);
         let search_number = self.index.search_count;
         self.index.recent.iter_mut().for_each(|interval| _ = interval.visit_if_new_match(search_number, key, visit));
@@ -181,11 +196,7 @@ impl<W: Ord + Copy> Search<'_, W> {
             has_found |= self.find_in(middle + 1, end, key, visit);
         }
         if has_found {
-            let index = &mut *self.index;
-            let root = Some(middle).filter(|_| index.sorted[middle].last_found_by < search_number);
-            let candidates =
-                [root, index.last_ending_unfound(begin, middle), index.last_ending_unfound(middle + 1, end)];
-            index.sorted[middle].last_ending_unfound = (search_number, index.last_ending_of(candidates));
+            self.index.update_unfound(begin, end);
         }
         has_found
     }

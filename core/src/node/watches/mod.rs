@@ -41,7 +41,11 @@ use crate::{
     time::{Span, Time},
     wire::Framed,
 };
-use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::ToString,
+    vec::Vec,
+};
 use bytes::Bytes;
 use index::KeyIndex;
 use scan::SharedScan;
@@ -62,7 +66,8 @@ const PROGRESS_INTERVAL: Span = Span::secs(1);
 type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
-/// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and `scan` those with `is_parked`.
+/// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and those in `removed`.
+/// - `scan` contains the watches with `is_parked`.
 /// - For each tenant, `bytes` holds the memory use of its watches, and `counts` holds their number.
 /// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
@@ -75,6 +80,8 @@ pub(super) struct Watches {
     backlog: FairQueue<WatchId>,
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
     slow: BTreeMap<ConnectionId, Vec<u64>>,
+    /// Watches that have ended, but are still in a queue. Searching the queues for each would take quadratic time.
+    removed: BTreeSet<WatchId>,
     scan: SharedScan,
     /// The last revision whose changes were looked up in `index`.
     seen: Revision,
@@ -231,7 +238,9 @@ impl Watches {
         let watches = || self.watches.iter();
         audit::compare("index of watches", indexed, watches().map(|(id, watch)| (*id, &watch.keys)).collect())?;
         let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| *id);
-        audit::compare("queue of watches", queue, queued.collect())?;
+        let mut queued: Vec<_> = queued.chain(self.removed.iter().copied()).collect();
+        queued.sort_unstable();
+        audit::compare("queue of watches", queue, queued)?;
         self.scan.audit(watches().filter(|(_, watch)| watch.is_parked).map(|(id, watch)| (watch.next, *id)))?;
         let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
         audit::require(are_queued, "a watch has something to send, and is not queued")?;
@@ -286,7 +295,7 @@ impl Watches {
         self.bytes.add(tenant, watch.memory_bytes());
         self.counts.add(tenant, 1);
         self.index.insert(watch.keys.clone(), id);
-        self.watches.insert(id, watch);
+        self.watches.insert(id, Watch { is_queued: self.removed.remove(&id), ..watch });
         self.enqueue(id);
         Ok(())
     }
@@ -307,24 +316,20 @@ impl Watches {
             self.index.remove(&watch.keys, id);
             self.scan.remove(watch.next, id);
             if watch.is_queued {
-                self.dequeue(|queued| *queued == id);
-                self.slow.entry(id.0).and_modify(|tags| tags.retain(|tag| *tag != id.1));
+                self.removed.insert(id);
+            }
+            if self.removed.len() * 8 > self.watches.len() {
+                self.dequeue_removed();
             }
         }
     }
 
     /// Drops the watches of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
-        self.slow.remove(&connection);
+        self.set_flow(connection, true);
         let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
         let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
-        if ids.iter().any(|id| self.watches[id].is_queued) {
-            self.dequeue(|(queued, _)| *queued == connection);
-        }
-        for id in ids {
-            self.watches.get_mut(&id).expect("the id was taken from `watches`").is_queued = false;
-            self.remove(id);
-        }
+        ids.into_iter().for_each(|id| self.remove(id));
     }
 
     /// Records that a client's send buffer is full (`open` is false) or has drained.
@@ -335,6 +340,9 @@ impl Watches {
         }
         // Requeue in the same order, so that a slow client's first watches do not starve its other watches.
         for tag in self.slow.remove(&connection).unwrap_or_default() {
+            if self.removed.remove(&(connection, tag)) {
+                continue;
+            }
             self.watches.get_mut(&(connection, tag)).expect("only existing watches are queued").is_queued = false;
             self.enqueue((connection, tag));
         }
@@ -354,9 +362,11 @@ impl Watches {
         }
     }
 
-    fn dequeue(&mut self, is_removed: impl Fn(&WatchId) -> bool) {
-        self.queue.retain(|id| !is_removed(id));
-        self.backlog.retain(|id| !is_removed(id));
+    fn dequeue_removed(&mut self) {
+        let removed = core::mem::take(&mut self.removed);
+        self.queue.retain(|id| !removed.contains(id));
+        self.backlog.retain(|id| !removed.contains(id));
+        self.slow.iter_mut().for_each(|(connection, tags)| tags.retain(|tag| !removed.contains(&(*connection, *tag))));
     }
 
     // ---- Changes to the service's state.
@@ -451,6 +461,9 @@ impl Watches {
     }
 
     fn serve_one<S: Service>(&mut self, service: &S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
+        if self.removed.remove(&id) {
+            return;
+        }
         if let Some(tags) = self.slow.get_mut(&id.0) {
             return tags.push(id.1);
         }
