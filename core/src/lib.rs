@@ -61,6 +61,7 @@ mod time;
 pub mod units;
 mod unix_time;
 pub mod wire;
+pub mod work;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError};

@@ -83,13 +83,11 @@ limits! {
     ReadyReadBytes ready_read_bytes = 64 << 20;
     /// Bytes of the reads that are deferred for one slow client; the last read may exceed the limit.
     SlowClientBytes slow_client_bytes = 1 << 20;
-    /// Bytes of read results in one step; the last result may exceed the limit. A short query may have a long result,
-    /// and the driver must be able to notice a slow client before too many results have piled up.
-    AnswerBytesPerStep answer_bytes_per_step = 1 << 20;
+    /// The [work](crate::work) of one step for each of batches, reads and watches; the last item may exceed the limit.
+    /// It pays for sending 1 MiB, so the driver notices a slow client before too many results have piled up.
+    WorkPerStep work_per_step = 8 << 20;
     /// Bytes of events in one response; the events of the last revision may exceed the limit.
     WatchResponseBytes watch_response_bytes = 256 << 10;
-    /// Bytes of events in one step.
-    WatchBytesPerStep watch_bytes_per_step = 1 << 20;
     /// Open sessions. Each takes about 4 KiB if it caches the maximum number of replies and all of them are short.
     /// This limit must be the same on all members.
     Sessions sessions = 1 << 16;

@@ -7,6 +7,7 @@ use crate::{
     ids::Index,
     service::Service,
     time::{Span, Time},
+    work::Work,
 };
 use alloc::collections::VecDeque;
 
@@ -32,18 +33,21 @@ impl LongBatches {
 }
 
 impl<S: Service> Node<S> {
-    /// Estimates the execution time of the new entries of the log.
+    /// Estimates the execution time of the new entries of the log, as many as the work of one step allows.
     #[inline]
     pub(super) fn estimate_execution(&mut self) {
         let (log, batches) = (self.replica.log(), &mut self.long_batches);
         let pending_before = batches.pending.len();
-        for index in (batches.estimated_through.max(self.applied).next().0..=log.last().0).map(Index) {
+        let work_end = self.machine.service().work() + self.config.options.limits.work_per_step as Work;
+        batches.estimated_through = batches.estimated_through.max(self.applied).min(log.last());
+        while batches.estimated_through < log.last() && self.machine.service().work() < work_end {
+            let index = batches.estimated_through.next();
+            batches.estimated_through = index;
             let Some((_, batch)) = &log.at(index).accepted else { continue };
             let requests = &mut batch.commands_with_callers().filter_map(|(caller, it)| Some((caller, it.payload()?)));
             let time = batch.stamp().map(|stamp| self.machine.service().execution_time(stamp.time, requests));
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }
-        batches.estimated_through = log.last();
         if batches.pending.len() > pending_before {
             self.update_pause(self.now);
         }

@@ -35,6 +35,7 @@ use crate::{
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
+    limits::Limit,
     membership::{Addresses, Roster},
     message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
@@ -49,6 +50,7 @@ use crate::{
     },
     time::{Span, Time},
     unix_time::UnixTime,
+    work::{Debts, Work},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -111,6 +113,8 @@ const KEEP_ADVICE: &str =
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.
 const INLINE_APPLY_MAX: usize = 8;
+/// A batch that waits for execution counts as at least this many bytes, so that their number is bounded too.
+const WAITING_BATCH_BYTES_MIN: usize = 4 << 10;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned and compared between steps.
 #[derive(Clone, Debug)]
@@ -132,6 +136,10 @@ pub struct Node<S> {
     /// Whether the last step postponed the execution of batches, so that its output could be sent first. If so, the
     /// next step begins by executing those batches.
     is_execution_deferred: bool,
+    /// The work spent on batches since the last [`Input::Wake`] began.
+    batch_work: Work,
+    /// The unpaid work of checking the writes that arrived at this time.
+    check_debts: (Time, Debts),
     /// The configurations that result from the log up to `applied`. Unrelated to the service's history of revisions.
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
@@ -257,6 +265,8 @@ impl<S: Service> Node<S> {
             long_batches: LongBatches::above(replica.log().commit_index()),
             replica,
             is_execution_deferred: false,
+            batch_work: 0,
+            check_debts: (now, Debts::default()),
             peak_history_bytes: machine.service().history_size(),
             machine,
             history,
@@ -290,6 +300,9 @@ impl<S: Service> Node<S> {
         }
         if !self.opening_notes.is_empty() {
             out.append(&mut self.opening_notes);
+        }
+        if matches!(input, Input::Wake) {
+            self.batch_work = 0;
         }
         if self.is_execution_deferred {
             self.is_execution_deferred = false;
@@ -704,12 +717,23 @@ impl<S: Service> Node<S> {
             })
     }
 
-    /// Executes everything that is committed, and lets a new leader accept requests once it has applied the entries
+    /// Whether the committed batches wait for the next [`Input::Wake`], because this turn has done enough. They do not
+    /// wait if too many pile up: they cannot be evicted, and only a node that stops reading slows its peers down.
+    fn pauses_execution(&self) -> bool {
+        let (log, limits) = (self.replica.log(), &self.config.options.limits);
+        let mut waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
+        let fit = |room: usize, batch: &Batch| room.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
+        self.batch_work >= limits.work_per_step as Work
+            && self.participates()
+            && waiting.try_fold(limits.log_memory_bytes, fit).is_some()
+    }
+
+    /// Executes what is committed, and lets a new leader accept requests once it has applied the entries
     /// that it recovered in phase 1.
     fn execute_all(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
-            if !self.replica.wants_to_open_window() {
+            if !self.replica.wants_to_open_window() || self.wants_to_execute() {
                 break;
             }
             if self.origin().is_waiting() {
@@ -727,12 +751,17 @@ impl<S: Service> Node<S> {
             return;
         }
         while self.applied < self.replica.log().commit_index() {
+            if self.pauses_execution() {
+                return Output::put_limit(out, Limit::WorkPerStep);
+            }
             let index = self.applied.next();
+            let work_before = self.machine.service().work();
             let batch = self.replica.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             self.applied = index;
-            self.watches.observe_changes(self.machine.service());
+            self.batch_work += self.watches.observe_changes(self.machine.service());
+            self.batch_work += self.machine.service().work() - work_before;
             self.replica.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };

@@ -18,13 +18,11 @@ use crate::{
     rights::{Action, Denial, Need, Right, USE_OF_SESSION},
     service::{Access, CommandResult, Service},
     time::Time,
+    work::{self, Debts, Work},
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;
 
-/// Each read counts as this many bytes against the limit `answer_bytes_per_step`, in addition to the length of its
-/// result.
-const ANSWER_BYTES_MIN: usize = 64;
 /// The maximum size of an *urgent* write. Such a write, for example a refresh of leases, has priority under overload. A
 /// larger write counts as an ordinary one. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
@@ -238,7 +236,7 @@ impl<S: Service> Node<S> {
 
     /// Refuses a command for the reason that the current state gives. If there is none, the client is told to retry.
     #[cold]
-    fn recheck(&self, out: &mut Vec<Output>, read: &Read) {
+    fn recheck(&mut self, out: &mut Vec<Output>, read: &Read) {
         let (service, caller) = (self.machine.service(), read.caller.borrowed());
         let refusal = match service.identify(caller) {
             Err(denial) => report_denial(out, &read.caller, denial, USE_OF_SESSION),
@@ -249,10 +247,21 @@ impl<S: Service> Node<S> {
         out.push(Output::Reply { connection: read.connection, response });
     }
 
+    /// A check may read the state. The writes that arrive at the same time share a bound on that work.
     #[inline]
-    fn check_write(&self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
+    fn check_write(&mut self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
         self.machine.check(Access::Write, payload)?;
-        Ok(self.machine.service().check_quota(caller, payload)?)
+        let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
+        if core::mem::replace(since, self.now) != self.now {
+            *debts = Debts::default();
+        }
+        if debts.bars(|| caller.tenant()) {
+            return Err(Refusal::OVERLOADED);
+        }
+        let before = service.work();
+        let result = service.check_quota(caller, payload);
+        debts.charge(|| caller.tenant(), payload, service.work() - before);
+        Ok(result?)
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
@@ -364,7 +373,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Answers reads until their results reach the limit `answer_bytes_per_step`. Also answers one read of a slow
+    /// Answers reads until their work reaches the limit `work_per_step`. Also answers one read of a slow
     /// client, that is, a client whose send buffer was full. So other clients cannot starve the slow ones.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
@@ -373,21 +382,20 @@ impl<S: Service> Node<S> {
         if let Some(read) = self.ready_reads.next_slow() {
             self.answer_read(out, &read);
         }
-        let mut bytes = 0;
+        let mut spent = 0;
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
-            bytes += ANSWER_BYTES_MIN;
+            spent += work::RESPONSE;
             match read {
-                Ok(read @ Read { purpose: Purpose::Recheck(_), .. }) => self.recheck(out, &read),
-                // Each key that the read may visit counts as one more byte: a visit costs at least as much as a byte.
                 Ok(read) => {
-                    let work = self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload);
-                    self.ready_reads.charge(read.tenant(), work);
-                    bytes += work;
+                    let before = self.machine.service().work();
+                    let work = work::sending(self.answer_read(out, &read)) + self.machine.service().work() - before;
+                    self.ready_reads.charge(read.tenant(), work::as_bytes(work));
+                    spent += work;
                 }
                 Err(refused) => refuse_read(out, &refused),
             }
-            if bytes >= self.config.options.limits.answer_bytes_per_step && !self.ready_reads.is_empty() {
-                return Output::put_limit(out, Limit::AnswerBytesPerStep);
+            if spent >= self.config.options.limits.work_per_step as Work && !self.ready_reads.is_empty() {
+                return Output::put_limit(out, Limit::WorkPerStep);
             }
         }
     }

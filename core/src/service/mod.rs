@@ -31,6 +31,7 @@ use crate::{
     service::origin::RestoredLeases,
     time::{Span, Time},
     unix_time::UnixTime,
+    work::Work,
 };
 use alloc::{
     string::{String, ToString},
@@ -224,9 +225,9 @@ count_methods! {
             self.query(request, reply);
         }
 
-        /// An upper bound on the number of keys that [`Service::query`] visits, or zero for a cheap query. The node
-        /// uses it to limit the read work per step.
-        fn query_cost(&self, _request: &[u8]) -> usize {
+        /// The reading of the service's [meter](crate::work): all work of its methods so far. For a write,
+        /// [`Service::authorize`] and [`Service::apply`] must add the same amount on every replica.
+        fn work(&self) -> Work {
             0
         }
 

@@ -1,5 +1,7 @@
 //! Bounds on the work that the store does for one request, for one batch, or for one read of a watch's events.
 
+use iosdb_core::work::Work;
+
 /// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
 
@@ -12,11 +14,12 @@ pub struct WorkLimits {
     /// Keys that one page of a range visits. This keeps other requests from waiting behind a long read. A reply that
     /// hits the limit includes the key at which to continue. The limit does not apply to a count or to a sorted range.
     pub range_keys: usize,
-    /// Keys that one request visits, with all its ranges, conditions and deletions.
+    /// Keys that one request visits, with all its ranges, conditions and deletions, unless it has
+    /// [`AllowLarge`](crate::Operation::AllowLarge).
     pub request_keys: usize,
-    /// Number of additional full passes over the store's keys that [`AllowLarge`](crate::Operation::AllowLarge)
-    /// permits. A large request can touch every key, but its work stays bounded.
-    pub key_passes: usize,
+    /// The [work](iosdb_core::work) of one write, and of deleting the keys of one lease. It pays for deleting 150,000
+    /// short keys. A read gets half of it, and the expiries before a batch end after a tenth.
+    pub request_work: Work,
     /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A request with
     /// `AllowLarge` has no such limit.
     pub deletion_bytes: usize,
@@ -38,7 +41,7 @@ impl WorkLimits {
         reply_bytes: REPLY_MAX,
         range_keys: 10_000,
         request_keys: 100_000,
-        key_passes: 4,
+        request_work: 100_000_000,
         deletion_bytes: 16 << 20,
         expired_keys: 10_000,
         scanned_changes: 10_000,

@@ -40,7 +40,10 @@ use super::{
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
-use iosdb_core::{LeaseId, Revision, Span, UnixTime};
+use iosdb_core::{
+    LeaseId, Revision, Span, UnixTime,
+    work::{self, Meter, Work},
+};
 use leases::LeasePage;
 use undo::PlanPage;
 
@@ -459,6 +462,9 @@ const NEXT_KEY_BYTES_MAX: usize = 20 << 20;
 /// Writes the reply to one request.
 pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
+    /// The work of this request.
+    pub meter: &'a Meter,
+    pub work_max: Work,
     /// The offset in `out` at which the reply starts.
     start: usize,
     /// Bytes that remain of [`WorkLimits::reply_bytes`].
@@ -479,11 +485,13 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits) -> Self {
+    pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits, meter: &'a Meter) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
         Self {
             out,
+            meter,
+            work_max: limits.request_work,
             start,
             bytes_left: limits.reply_bytes,
             visits_left: limits.request_keys,
@@ -498,7 +506,7 @@ impl<'a> Writer<'a> {
     /// The writer for a request that only reads. The first item of the reply may exceed the size limit, so that even
     /// the largest stored entry can be read.
     pub fn for_read(self) -> Self {
-        Self { next_item_may_exceed_limit: true, may_count_by_index: true, ..self }
+        Self { next_item_may_exceed_limit: true, may_count_by_index: true, work_max: self.work_max / 2, ..self }
     }
 
     /// Uses up the permission to count by the key index. Returns true only for the first count of a read-only request.
@@ -518,13 +526,19 @@ impl<'a> Writer<'a> {
         let is_exempt = core::mem::take(&mut self.next_item_may_exceed_limit);
         let bytes = if is_exempt { bytes.min(self.bytes_left) } else { bytes };
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
+        self.meter.charge(work::SKIP + work::copying(bytes));
         Ok(())
+    }
+
+    /// Fails if the request has done more work than it may.
+    pub fn check_work(&self) -> Result<(), ExecutionError> {
+        if self.meter.reading() > self.work_max { Err(ExecutionError::TooLarge) } else { Ok(()) }
     }
 
     /// Counts a key that the request visits.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
-        Ok(())
+        self.check_work()
     }
 
     /// Charges the size of the watch events that a deletion causes against the request's limit.
@@ -533,9 +547,9 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Raises the request's budget of visited keys by `visits`, and lifts its limit on deletions.
-    pub fn allow_large(&mut self, visits: usize) {
-        (self.visits_left, self.deletion_bytes_left) = (self.visits_left.saturating_add(visits), usize::MAX);
+    /// Lifts the request's limits on visited keys and on deletions.
+    pub fn allow_large(&mut self) {
+        (self.visits_left, self.deletion_bytes_left) = (usize::MAX, usize::MAX);
     }
 
     pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
@@ -689,6 +703,7 @@ impl PairsWriter<'_, '_> {
     pub fn end(self, more: bool, next: &[u8]) -> Result<(), ExecutionError> {
         let bytes_left = &mut self.writer.next_key_bytes_left;
         *bytes_left = bytes_left.checked_sub(next.len()).ok_or(ExecutionError::TooLarge)?;
+        self.writer.meter.charge(work::copying(next.len()));
         let out = &mut *self.writer.out;
         let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");
         out[self.start..self.start + 8].copy_from_slice(&self.count.to_le_bytes());

@@ -40,6 +40,7 @@ use crate::{
     service::{EventCursor, KeyRange, Service},
     time::{Span, Time},
     wire::Framed,
+    work::{self, Work},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -54,11 +55,9 @@ use scan::SharedScan;
 const WATCH_OVERHEAD_BYTES: usize = 400;
 /// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
-/// Each served watch counts as this many bytes against the step's limit, even if the watch has no events.
-const SERVE_COST_BYTES: usize = 128;
-/// A watch that is still behind after being served is charged this many extra bytes, because its read has scanned many
-/// changes.
-const LONG_SCAN_COST_BYTES: usize = Limits::DEFAULT.watch_bytes_per_step / 8;
+/// What a fair queue charges for serving a watch, even if the watch has no events.
+const SERVE_COST_BYTES: usize = work::as_bytes(SERVE_WORK);
+const SERVE_WORK: Work = 2 * work::RESPONSE;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
 
@@ -151,8 +150,7 @@ struct CachedResponse {
 /// The work of one call of [`Watches::serve`].
 struct Step<'l> {
     limits: &'l Limits,
-    /// Bytes sent, plus all other work converted to bytes.
-    bytes: usize,
+    work: Work,
     cached: Option<CachedResponse>,
     /// Whether a read in this step has scanned many changes without finding an event.
     has_scanned_in_vain: bool,
@@ -160,7 +158,7 @@ struct Step<'l> {
 
 impl Step<'_> {
     fn has_room(&self) -> bool {
-        self.bytes < self.limits.watch_bytes_per_step
+        self.work < self.limits.work_per_step as Work
     }
 }
 
@@ -371,18 +369,20 @@ impl Watches {
 
     // ---- Changes to the service's state.
 
-    /// Finds the watches that the latest changes affect.
+    /// Finds the watches that the latest changes affect. Returns the work of waking them.
     #[inline]
-    pub fn observe_changes<S: Service>(&mut self, service: &S) {
+    pub fn observe_changes<S: Service>(&mut self, service: &S) -> Work {
+        let mut woken = 0;
         if !self.watches.is_empty() {
             self.oldest = service.oldest();
             if self.seen < service.revision() {
-                self.look_up_changes(service);
+                woken = self.look_up_changes(service);
             }
             if self.auth_revision != service.auth_status().revision {
                 self.queue_forbidden(service);
             }
         }
+        woken as Work * work::SEARCH
     }
 
     /// Queues the watches that are no longer authorized, so that they are cancelled even if their keys never change.
@@ -398,9 +398,11 @@ impl Watches {
         }
     }
 
-    fn look_up_changes<S: Service>(&mut self, service: &S) {
+    /// Returns the number of affected watches.
+    fn look_up_changes<S: Service>(&mut self, service: &S) -> usize {
         if service.oldest_in_memory() > self.seen.next() {
-            return self.mark_all_behind(service.revision());
+            self.mark_all_behind(service.revision());
+            return self.watches.len();
         }
         let mut affected = Vec::new();
         let mut search = self.index.search();
@@ -411,7 +413,7 @@ impl Watches {
             });
         }
         self.seen = service.revision();
-        for (revision, id) in affected {
+        for &(revision, id) in &affected {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
             if !watch.is_behind {
                 // The watch falls behind even if it starts after `revision`. The search reports only the first change
@@ -420,6 +422,7 @@ impl Watches {
                 self.enqueue(id);
             }
         }
+        affected.len()
     }
 
     /// Marks every watch as behind. Called when some changes after `seen` were freed before they could be looked up in
@@ -441,7 +444,7 @@ impl Watches {
 
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &S, limits: &Limits, out: &mut Vec<Output>) {
-        let mut step = Step { limits, bytes: 0, cached: None, has_scanned_in_vain: false };
+        let mut step = Step { limits, work: 0, cached: None, has_scanned_in_vain: false };
         while step.has_room()
             && let Some(id) = self.queue.pop_front()
         {
@@ -455,7 +458,7 @@ impl Watches {
             }
         }
         if !self.queue.is_empty() || !self.backlog.is_empty() {
-            Output::put_limit(out, Limit::WatchBytesPerStep);
+            Output::put_limit(out, Limit::WorkPerStep);
         }
         self.advance_scan(service);
     }
@@ -469,6 +472,8 @@ impl Watches {
         }
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         watch.is_queued = false;
+        step.work += SERVE_WORK;
+        let work_before = service.work();
         if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
             Output::put_denial(out, watch.caller.borrowed(), denial, &service.summarize(Action::Watch(&watch.request)));
             return self.refuse(id, Refusal::Denied(denial), out);
@@ -482,19 +487,17 @@ impl Watches {
             self.scan.insert(watch.next, id);
         }
         let (reads_history, tenant) = (watch.can_read(), watch.tenant);
-        let mut work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out)
-        {
-            Ok(sent_bytes) => sent_bytes,
+        let work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
+            Ok(sent_bytes) => work::sending(sent_bytes) + service.work() - work_before,
             Err(refusal) => return self.refuse(id, refusal, out),
         };
         if reads_history && watch.is_behind {
-            work += LONG_SCAN_COST_BYTES;
             step.has_scanned_in_vain |= watch.may_scan_in_vain;
         }
-        step.bytes += SERVE_COST_BYTES + work;
+        step.work += work;
         self.enqueue(id);
-        self.queue.charge(tenant, work);
-        self.backlog.charge(tenant, work);
+        self.queue.charge(tenant, work::as_bytes(work));
+        self.backlog.charge(tenant, work::as_bytes(work));
     }
 
     fn refuse(&mut self, id: WatchId, refusal: Refusal, out: &mut Vec<Output>) {

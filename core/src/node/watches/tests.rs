@@ -309,7 +309,7 @@ fn the_watches_of_a_slow_client_take_turns() {
             .add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20)
             .unwrap();
     }
-    let (limits, mut out) = (Limits { watch_bytes_per_step: 1, ..Limits::DEFAULT }, Vec::new());
+    let (limits, mut out) = (Limits { work_per_step: 1, ..Limits::DEFAULT }, Vec::new());
     for _ in 0..6 {
         world.watches.set_flow(ConnectionId(0), false);
         world.write();

@@ -63,6 +63,7 @@ use crate::{
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Expiries, Span, Time},
     unix_time::UnixTime,
+    work::Debts,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -96,7 +97,7 @@ pub enum CommandResult {
     Expired,
     /// The sequence number is more than [`IN_FLIGHT_MAX`] above the last acknowledged one. Nothing was executed.
     OutOfWindow,
-    /// A limit of the replicated state is reached: the number of sessions, or the total size of one batch's replies.
+    /// A limit of the replicated state is reached: the number of sessions, or the replies or work of one batch.
     /// Nothing was executed.
     Overloaded,
     /// The caller is not authorized. This copy was not executed, and its result is not kept.
@@ -365,6 +366,7 @@ impl<S: Service> Machine<S> {
 
     fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
+        let work_before = self.service.work();
         let answer = self.sessions.with_replies(id, self.log_time, |session, cached_bytes| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
@@ -378,6 +380,7 @@ impl<S: Service> Machine<S> {
                     Output::put_limit(out, Limit::BatchReplyBytes);
                     CommandResult::Overloaded
                 }
+                Lookup::New if replies.debts.bars(|| caller.tenant()) => CommandResult::Overloaded,
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
                         Output::put_denial(out, caller, denial, &self.service.summarize(Action::Request(payload)));
@@ -399,6 +402,7 @@ impl<S: Service> Machine<S> {
                 }
             }
         });
+        replies.debts.charge(|| caller.tenant(), payload, self.service.work() - work_before);
         answer.unwrap_or(CommandResult::Expired)
     }
 
@@ -660,6 +664,8 @@ struct BatchReplies {
     bytes: Vec<u8>,
     /// For each reply: its position in the batch, and its start and end in `bytes`.
     spans: Vec<(u32, usize, usize)>,
+    /// The unpaid work that the replies have taken.
+    debts: Debts,
 }
 
 /// Bytes reserved for each reply. Most replies are about this size.
@@ -667,7 +673,11 @@ const REPLY_BYTES_ESTIMATE: usize = 16;
 
 impl BatchReplies {
     fn new(commands: usize) -> Self {
-        Self { bytes: Vec::with_capacity(commands * REPLY_BYTES_ESTIMATE), spans: Vec::with_capacity(commands) }
+        Self {
+            bytes: Vec::with_capacity(commands * REPLY_BYTES_ESTIMATE),
+            spans: Vec::with_capacity(commands),
+            debts: Debts::default(),
+        }
     }
 
     fn append(&mut self, position: u32, write: impl FnOnce(&mut Vec<u8>)) -> &[u8] {

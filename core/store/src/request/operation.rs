@@ -116,7 +116,7 @@ pub enum Operation<'a> {
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
     /// Lifts the [limits](crate::WorkLimits) on how many keys the later operations in this request may compare, delete,
-    /// or attach to a lease. Such a request may pause all other requests for seconds.
+    /// or attach to a lease. The limit on its work stays.
     AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {

@@ -7,31 +7,35 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::ops::Range;
-use iosdb_core::{Revision, UnixTime};
+use iosdb_core::{Revision, UnixTime, work};
 
 /// The encoded changes of a page.
 struct Page<'q> {
     query: &'q ChangeQuery<'q>,
+    writer: &'q Writer<'q>,
     bytes: Vec<u8>,
     count: u32,
 }
 
 impl Store {
     /// The maximum number of changes that are visited to fill one page.
-    pub(super) fn page_visits(&self) -> usize {
+    fn page_visits(&self) -> usize {
         self.work_limits.scanned_changes.saturating_mul(10)
     }
 
     /// Writes one page of changes. The page's cursor marks the boundary between visited and unvisited changes. The
     /// cursor is the history position of that boundary plus one, because 0 encodes "no cursor".
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
-        let (positions, mut page) = (self.unread_positions(query)?, Page { query, bytes: Vec::new(), count: 0 });
+        let (positions, mut page) =
+            (self.unread_positions(query)?, Page { query, writer, bytes: Vec::new(), count: 0 });
         let boundary = match (query.newest_first, query.keys) {
             (true, Keys::One(key)) => self.fill_from_key(&mut page, key, positions),
             (true, _) => self.fill(&mut page, positions.rev()).map(|position| position + 1),
             (false, _) => self.fill(&mut page, positions),
         };
-        let (changes, cursor) = (List::new(&page.bytes), boundary.map(|boundary| boundary + 1));
+        let bytes = page.bytes;
+        writer.meter.charge(work::copying(bytes.len()));
+        let (changes, cursor) = (List::new(&bytes), boundary.map(|boundary| boundary + 1));
         writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now: self.stamps.now });
         Ok(())
     }
@@ -62,7 +66,9 @@ impl Store {
         let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
         for (visited, position) in positions.map(Position).enumerate() {
             let change = self.history.get(position).expect("only retained changes are read");
+            page.writer.meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
             if visited == self.page_visits()
+                || page.writer.check_work().is_err()
                 || watch.keys.contains(change.key.as_slice())
                     && !self.add(page, self.event(&watch, position, change), change.stamp)
             {

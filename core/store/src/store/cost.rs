@@ -1,103 +1,91 @@
-//! Estimates the execution time of batches that touch many keys.
+//! Predicts the execution time of a batch by a short dry run on the meter. The leader ends a batch after a costly
+//! request, and members expect each other's pause. No bound rests on the prediction: execution has its own limits.
 
-use super::Store;
-use crate::{Keys, List, Operation, Order};
-use iosdb_core::{CallerRef, Revision, Span, Time, rights::Action};
+use super::{Store, history::ReadView, key::change_work, read::Pagination};
+use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply::Writer};
+use alloc::vec::Vec;
+use iosdb_core::{
+    CallerRef, Span, Time,
+    rights::Action,
+    work::{self, Work},
+};
 
-/// The estimated times to delete one key and to visit one key. Both include a margin for slow machines, and for the
-/// case that members execute the batch one after another instead of at the same time.
-const DELETION_TIME: Span = Span(8_000);
-const VISIT_TIME: Span = Span(500);
-
-/// Limits how many keys an estimate may visit. The execution of a request has the same limit.
-struct Budget {
-    keys_left: usize,
-    /// The number of extra keys that the request may visit after its first [`Operation::AllowLarge`].
-    large_visits: usize,
-}
+/// The time of one unit of work, with a margin for slow machines, and for the case that members execute the batch one
+/// after another.
+const UNIT_TIME: Span = Span(12);
+/// A request that needs more work for its dry run is expected to reach the limit of a request.
+pub(super) const DRY_RUN_WORK_MAX: Work = 4_000_000;
 
 impl Store {
-    /// An estimate of how long it takes to delete the keys of the leases that have expired by `log_time`. Only the
-    /// largest lease counts, because the limit `expired_keys` bounds the work for the other leases.
+    /// How long it takes to delete the keys of the leases that have expired by `log_time`. Only the largest lease
+    /// counts, because the limit `expired_keys` bounds the work for the other leases.
     pub(super) fn expiry_time(&self, log_time: Time) -> Span {
-        let keys = self.leases.key_counts_of_expired(log_time).take(self.work_limits.expired_keys).max().unwrap_or(0);
-        DELETION_TIME.times(keys as u64)
+        let leases = self
+            .leases
+            .expired(log_time)
+            .take(self.work_limits.expired_keys)
+            .inspect(|_| self.meter.charge(work::VISIT));
+        UNIT_TIME.times(leases.map(|lease| self.leases.deletion_work(lease)).max().unwrap_or(0))
     }
 
-    /// An upper bound on the execution time of a request. It counts both branches of a transaction, and ignores
-    /// operations on single keys.
+    /// Counts both branches of a transaction, and ignores most operations on single keys.
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
-        // A forbidden request gets no estimate: computing one visits keys, so the delay would reveal how many exist.
-        // A request with only puts has an estimate of zero anyway, so its rights need no check here.
-        let is_put = |operation| matches!(operation, Some(Operation::Put(_)));
-        if self.users.status.is_enabled
-            && (List::new(request).into_iter().all(is_put)
-                || self.check_rights(caller, Action::Request(request)).is_err())
-        {
+        if List::new(request).into_iter().all(|operation| operation.is_some_and(is_quick)) {
             return Span::ZERO;
         }
-        let budget = &mut Budget { keys_left: self.work_limits.request_keys, large_visits: self.large_visits() };
-        self.operations_time(List::new(request), budget)
+        let before = self.meter.reading();
+        let verdict = self.check_rights(caller, Action::Request(request));
+        let check_time = UNIT_TIME.times(work::unpaid(request, self.meter.reading() - before));
+        // A forbidden request gets no dry run, because the delay would reveal how many keys exist.
+        if verdict.is_err() {
+            return check_time;
+        }
+        check_time
+            + self.metered(|meter| {
+                let (limits, mut reply) =
+                    (WorkLimits { request_work: DRY_RUN_WORK_MAX, ..self.work_limits }, Vec::new());
+                let changes = self.dry_run(List::new(request), &mut Writer::new(&mut reply, &limits, meter));
+                UNIT_TIME
+                    .times(changes.map_or(Work::MAX, |work| work + meter.reading()).min(self.work_limits.request_work))
+            })
     }
 
-    fn operations_time(&self, operations: List<'_, Operation<'_>>, budget: &mut Budget) -> Span {
-        let mut time = Span::ZERO;
+    /// Performs the scans of `operations`, and returns the work of the changes that would follow them. Fails only
+    /// if the dry run is out of work: a scan that fails now may succeed in the state that the request will meet.
+    fn dry_run(&self, operations: List<'_, Operation<'_>>, writer: &mut Writer<'_>) -> Result<Work, ExecutionError> {
+        let mut changes = 0;
         // The bytes come from a peer, so they may be malformed.
-        for operation in operations.into_iter().map_while(|operation| operation) {
-            time.0 += match operation {
-                Operation::Delete { keys, limit, .. } => DELETION_TIME.times(self.count(keys, limit, budget)),
-                Operation::Revoke { lease } => DELETION_TIME.times(self.leases.keys(lease).len() as u64),
-                Operation::Range(range) => {
-                    let stops_at_limit = range.order == Order::default() && !range.is_filtered();
-                    VISIT_TIME.times(self.count(
-                        range.keys,
-                        if stops_at_limit { range.limit } else { u32::MAX },
-                        budget,
-                    ))
+        for operation in operations.into_iter().map_while(|it| it).filter(|it| !is_quick(*it)) {
+            match operation {
+                Operation::Put(put) => changes += self.get(put.key).map_or(0, |(value, _)| work::copying(value.len())),
+                Operation::Revoke { lease } => changes += self.leases.deletion_work(lease),
+                Operation::Delete { keys, limit, .. } => {
+                    for (key, _) in self.entries_at(keys, ReadView::CURRENT, writer.meter).take(limit as usize) {
+                        writer.check_work()?;
+                        changes += change_work(key.as_slice());
+                    }
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let compares = compares.into_iter().map_while(|compare| compare);
-                    let compared_keys = compares.map(|compare| self.count(compare.keys, u32::MAX, budget)).sum();
-                    let branches = [then, otherwise].map(|branch| self.operations_time(branch, budget).0);
-                    Span(VISIT_TIME.times(compared_keys).0 + branches[0] + branches[1])
+                    for compare in compares.into_iter().map_while(|it| it).filter(|it| !matches!(it.keys, Keys::One(_)))
+                    {
+                        _ = self.holds(&compare, writer);
+                        writer.check_work()?;
+                    }
+                    changes += self.dry_run(then, writer)? + self.dry_run(otherwise, writer)?;
                 }
-                Operation::AllowLarge => {
-                    budget.keys_left = budget.keys_left.saturating_add(core::mem::take(&mut budget.large_visits));
-                    Span::ZERO
-                }
-                other => VISIT_TIME.times(self.scan_visits(other).unwrap_or(0) as u64),
+                read => _ = self.read(read, Pagination::Forbidden, writer),
             }
-            .0;
+            writer.check_work()?;
         }
-        time
+        Ok(changes)
     }
+}
 
-    /// An upper bound on the number of items that a read visits when it scans changes or leases. The number of keys is
-    /// not such a bound, because even a store without keys may have many changes and leases. Reads need an estimate
-    /// because a client may submit a read as a write, and then every member executes the read.
-    pub(super) fn scan_visits(&self, operation: Operation<'_>) -> Option<usize> {
-        let changes = || (self.history.end().0 - self.history.first_at(Revision(0)).0) as usize;
-        let page = |items: usize| items.min(self.work_limits.range_keys);
-        match operation {
-            Operation::Changes(_) => Some(changes().min(self.page_visits())),
-            // Planning an undo walks through the changes of each key. It also visits the deletions that are compacted
-            // but still in memory.
-            Operation::PlanUndo(_) => Some(page(self.len()) + changes()),
-            Operation::DescribeLeases(_) => Some(page(self.len() + self.leases.count())),
-            Operation::Leases { .. } => Some(self.leases.count()),
-            Operation::ShowLease { lease, keys: true } => Some(self.leases.keys(lease).len()),
-            _ => None,
-        }
-    }
-
-    /// Counts the keys in `keys`, up to `limit` and up to the remaining budget, and charges them to `budget`. A single
-    /// key counts as zero.
-    fn count(&self, keys: Keys<'_>, limit: u32, budget: &mut Budget) -> u64 {
-        if let Keys::One(_) = keys {
-            return 0;
-        }
-        let count = self.entries.count(keys, budget.keys_left.min(limit as usize));
-        budget.keys_left -= count;
-        count as u64
+fn is_quick(operation: Operation<'_>) -> bool {
+    match operation {
+        Operation::Put(Put { value, .. }) => value.is_some(),
+        Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => matches!(keys, Keys::One(_)),
+        Operation::If { .. } | Operation::Revoke { .. } => false,
+        other => other.writes(),
     }
 }

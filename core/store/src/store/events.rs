@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{Event, Metadata, Pair, Watch, codec::Codec};
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision, service::EventCursor};
+use iosdb_core::{LeaseId, Revision, service::EventCursor, work};
 
 impl Store {
     /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
@@ -19,11 +19,11 @@ impl Store {
     ) -> EventCursor {
         let (start, mut revision) = (out.len(), from.revision);
         assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is no longer in memory");
-        let mut revision_start = start;
+        let (mut revision_start, work_before) = (start, self.meter.reading());
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
             if change.revision != revision {
-                if out.len() - start >= bytes_max || visited >= self.work_limits.scanned_changes {
+                if out.len() - start >= bytes_max || self.has_scanned_enough(visited, work_before) {
                     return change.revision.into();
                 }
                 (revision, revision_start) = (change.revision, out.len());
@@ -32,11 +32,13 @@ impl Store {
                     // Leave this revision to the next message. A partial revision never shares a message with other
                     // revisions, so that the client need not parse the message to find where the partial revision
                     // begins.
+                    self.meter.charge(work::copying(out.len() - revision_start));
                     out.truncate(revision_start);
                     return revision.into();
                 }
                 return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
             }
+            self.meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
             let is_wanted = if change.is_deletion { !watch.no_deletes } else { !watch.no_puts };
             if is_wanted && watch.keys.contains(change.key.as_slice()) {
                 self.event(watch, position, change).encode(out);
@@ -47,6 +49,7 @@ impl Store {
 
     pub(super) fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
         let key = change.key.as_slice();
+        self.meter.charge(work::SEARCH + work::copying(key.len()));
         let after = match self.history.state_after(position, change) {
             StateAfter::Absent => None,
             StateAfter::Replaced(entry) => Some(entry),

@@ -4,7 +4,7 @@
 use super::{
     ALARMS_MAX, Entry, Store,
     history::{FREED_BYTES_PER_REQUEST, Position, ReadView},
-    key::Key,
+    key::{Key, change_work},
     leases::{Expiry, TTL_MAX, TTL_MIN},
     read::Pagination,
 };
@@ -14,38 +14,47 @@ use crate::{
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
 use core::mem;
-use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
+use iosdb_core::{
+    LeaseId, Revision, Span,
+    message::Alarm,
+    service::ApplyContext,
+    work::{self, Meter},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A request that is being executed.
 struct Execution<'a> {
     at: &'a ApplyContext<'a>,
+    meter: &'a Meter,
     /// The revision that the request's changes get.
     revision: Revision,
     /// Number of operations executed so far.
     operation_count: u32,
     /// Whether [`Operation::AllowRewrites`] has been executed, so that a key may change more than once.
     may_rewrite: bool,
-    /// Whether [`Operation::AllowLarge`] has been executed, which lifts the limits on the work of this request.
+    /// Whether [`Operation::AllowLarge`] has been executed, which lifts the limits on the keys of this request.
     is_large: bool,
 }
 
 impl Store {
     pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let (start, bytes) = (self.history.end(), self.bytes + self.history.bytes());
+        let meter = &Meter::default();
         let mut execution = Execution {
             at,
+            meter,
             revision: Revision(self.revision.0 + 1),
             operation_count: 0,
             may_rewrite: false,
             is_large: false,
         };
-        let mut writer = Writer::new(reply, &self.work_limits);
+        let mut writer = Writer::new(reply, &self.work_limits, meter);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
             self.undo(start);
             writer.refuse(&error);
         }
+        self.meter.charge(meter.reading());
         self.end_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));
     }
 
@@ -73,6 +82,7 @@ impl Store {
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         for operation in operations {
+            writer.check_work()?;
             execution.operation_count += 1;
             let operation = operation.ok_or(ExecutionError::Malformed)?;
             // A rollback restores only keys. `check` refuses such a request, but `apply` must survive any bytes.
@@ -98,9 +108,9 @@ impl Store {
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
-                    let log_time = self.log_time;
+                    let (log_time, charge) = (self.log_time, |_: &_| execution.meter.charge(work::SEARCH));
                     let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Span::ZERO);
-                    writer.refreshed(leases.into_iter().flatten().map(refresh));
+                    writer.refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
                 Operation::Revoke { lease } => {
                     self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
@@ -123,11 +133,8 @@ impl Store {
                     writer.done();
                 }
                 Operation::AllowLarge => {
-                    writer.allow_large(if mem::replace(&mut execution.is_large, true) {
-                        0
-                    } else {
-                        self.large_visits()
-                    });
+                    execution.is_large = true;
+                    writer.allow_large();
                     writer.done();
                 }
                 Operation::Alarm { alarm, is_active } => {
@@ -182,13 +189,16 @@ impl Store {
         value: Arc<[u8]>,
         lease: PutLease,
     ) -> Result<(), ExecutionError> {
+        execution.meter.charge(change_work(key) + work::copying(value.len()));
         let modified = execution.revision;
         let (change, stamp) = (self.history.end(), self.stamps.current());
         if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-            if !execution.is_large && !self.leases.can_attach(lease, key, self.work_limits.deletion_bytes) {
+            let bytes_max = if execution.is_large { usize::MAX } else { self.work_limits.deletion_bytes };
+            // An expiry cannot be refused, so its work is bounded here.
+            if !self.leases.can_attach(lease, key, bytes_max, self.work_limits.request_work) {
                 return Err(ExecutionError::TooLarge);
             }
         }
@@ -234,7 +244,7 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let mut deleted = Vec::new();
         let mut next = None;
-        for (key, entry) in self.entries_at(keys, ReadView::CURRENT) {
+        for (key, entry) in self.entries_at(keys, ReadView::CURRENT, execution.meter) {
             if deleted.len() == limit as usize {
                 next = Some(key.clone());
                 break;
@@ -242,6 +252,8 @@ impl Store {
             if entry.is_some_and(|entry| entry.metadata.modified == execution.revision) && !execution.may_rewrite {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
+            // Charged in advance, so that a deletion above the limit has nothing to roll back.
+            execution.meter.charge(change_work(key.as_slice()));
             writer.visit()?;
             writer.charge_deletion(deletion_bytes(key.as_slice()))?;
             deleted.push(key.clone());
@@ -271,6 +283,7 @@ impl Store {
         let (number, lease) = match self.entries.get(key) {
             None => (0, PutLease::To(LeaseId::NONE)),
             Some(entry) => {
+                execution.meter.charge(2 * work::copying(entry.value.len()));
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
                 (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, PutLease::Keep)
@@ -286,6 +299,7 @@ impl Store {
     fn undo(&mut self, start: Position) {
         while self.history.end() != start {
             let change = self.history.pop();
+            self.meter.charge(change_work(change.key.as_slice()));
             match change.before {
                 Some(entry) => drop(self.replace(&change.key, entry)),
                 None => drop(self.remove(&change.key)),
@@ -343,13 +357,15 @@ impl Store {
         }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
         // If a batch has more than 65536 grants, their ids run into the range of the next index.
-        (first..).map(LeaseId).find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
+        let mut ids = (first..).map(LeaseId).inspect(|_| self.meter.charge(work::VISIT));
+        ids.find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
     }
 
     /// Revokes expired leases.
     pub(super) fn expire_leases(&mut self) {
-        let mut deleted_count = 0;
+        let (mut deleted_count, work_end) = (0, self.meter.reading() + self.work_limits.request_work / 10);
         while deleted_count < self.work_limits.expired_keys
+            && self.meter.reading() <= work_end
             && let Some(lease) = self.leases.next_expired(self.log_time)
         {
             let start = self.history.end();
@@ -362,6 +378,7 @@ impl Store {
 
     /// Removes a lease and deletes its keys. Returns the number of keys.
     fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
+        self.meter.charge(work::SEARCH + self.leases.deletion_work(lease));
         let keys = self.leases.remove(lease).unwrap_or_default();
         self.users.set_owner(lease, None);
         self.stamps.set_grant(lease, None);

@@ -7,9 +7,21 @@
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{cmp::Ordering, fmt};
+use iosdb_core::work::{self, Work};
 
 /// The size of a key's head in bytes. The last byte holds the key's length.
 const HEAD_BYTES: usize = 24;
+
+/// The work of writing or deleting a key in all indexes. Their searches compare the key many times, which dominates
+/// once it is longer than a few cache lines.
+pub(super) fn change_work(key: &[u8]) -> Work {
+    550 + work::copying(key.len()) + 14 * work::comparing(key.len().saturating_sub(256))
+}
+
+/// The work of reaching a key in a scan, and of comparing it with the bounds.
+pub(super) fn visit_work(key: &[u8]) -> Work {
+    work::VISIT + work::comparing(key.len())
+}
 
 /// An immutable key, ordered by its bytes.
 #[derive(Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! elections do not count against a TTL. However long the leader is paused, log time then advances by only a bounded
 //! step. So the leases do not all expire at once when the leader resumes.
 
-use super::key::Key;
+use super::key::{Key, change_work, visit_work};
 use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
@@ -12,6 +12,7 @@ use iosdb_core::{
     LeaseId, Span, Time,
     audit::{self, AuditResult},
     service::{Capture, Captured, hash_words},
+    work::{self, Meter, Work},
 };
 
 /// The shortest time to live. A client needs some time to refresh a lease.
@@ -37,6 +38,11 @@ struct Lease {
     /// The size of the watch events for the deletion of all these keys. When the lease ends, the keys are deleted at a
     /// single revision.
     deletion_bytes: usize,
+    deletion_work: Work,
+}
+
+fn deletion_work(key: &[u8]) -> Work {
+    visit_work(key) + change_work(key)
 }
 
 /// All leases.
@@ -111,15 +117,21 @@ impl Leases {
         self.leases.range(lease..).map(|(id, _)| *id)
     }
 
-    /// The number of keys of each lease that has expired by `log_time`, in order of expiry.
-    pub fn key_counts_of_expired(&self, log_time: Time) -> impl Iterator<Item = usize> {
-        self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())
+    /// The work of deleting all keys of a lease.
+    pub fn deletion_work(&self, lease: LeaseId) -> Work {
+        self.leases.get(&lease).map_or(0, |lease| lease.deletion_work)
     }
 
-    /// Whether the lease already holds this key, or can add it without its `deletion_bytes` exceeding `bytes_max`.
-    pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize) -> bool {
+    /// The leases that have expired by `log_time`, in order of expiry.
+    pub fn expired(&self, log_time: Time) -> impl Iterator<Item = LeaseId> {
+        self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| *lease)
+    }
+
+    /// Whether the lease already holds this key, or can add it and still be deleted within the limits.
+    pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize, work_max: Work) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
-        lease.deletion_bytes + deletion_bytes(key) <= bytes_max || lease.keys.contains(&Key::new(key))
+        lease.deletion_bytes + deletion_bytes(key) <= bytes_max && lease.deletion_work + deletion_work(key) <= work_max
+            || lease.keys.contains(&Key::new(key))
     }
 
     pub fn count(&self) -> usize {
@@ -132,9 +144,9 @@ impl Leases {
     }
 
     /// The unexpired leases, in the order of their ids, starting at `lease`.
-    pub fn ids_from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
+    pub fn ids_from(&self, lease: LeaseId, log_time: Time, meter: &Meter) -> impl Iterator<Item = LeaseId> {
         let is_alive = move |(_, lease): &(&LeaseId, &Lease)| lease.expiry.end > log_time;
-        self.leases.range(lease..).filter(is_alive).map(|(id, _)| *id)
+        self.leases.range(lease..).inspect(|_| meter.charge(work::SKIP)).filter(is_alive).map(|(id, _)| *id)
     }
 
     /// Creates a lease with an id that is not in use.
@@ -142,7 +154,8 @@ impl Leases {
         self.save_for_snapshot(lease);
         self.fingerprint = self.fingerprint.wrapping_add(expiry.hash(lease));
         self.by_expiry.insert((expiry.end, lease));
-        let before = self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0 });
+        let before =
+            self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0, deletion_work: 0 });
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
@@ -178,11 +191,13 @@ impl Leases {
             && lease.keys.remove(key)
         {
             lease.deletion_bytes -= bytes;
+            lease.deletion_work -= deletion_work(key.as_slice());
         }
         if let Some(lease) = self.leases.get_mut(&to)
             && lease.keys.insert(key.clone())
         {
             lease.deletion_bytes += bytes;
+            lease.deletion_work += deletion_work(key.as_slice());
         }
     }
 
@@ -195,6 +210,8 @@ impl Leases {
         for lease in self.leases.values() {
             let bytes = lease.keys.iter().map(|key| deletion_bytes(key.as_slice())).sum();
             audit::compare("deletion bytes of a lease", lease.deletion_bytes, bytes)?;
+            let work = lease.keys.iter().map(|key| deletion_work(key.as_slice())).sum();
+            audit::compare("deletion work of a lease", lease.deletion_work, work)?;
         }
         let by_expiry = leases().map(|(id, lease)| (lease.expiry.end, *id)).collect();
         audit::compare("expiry queue of leases", &self.by_expiry, &by_expiry)?;

@@ -8,7 +8,7 @@ use crate::{
     reply::Writer,
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Span};
+use iosdb_core::{LeaseId, Span, work};
 
 impl Store {
     /// Writes one page. If `query.locks` is a range, the page has a row for each key in that range that belongs to a
@@ -31,6 +31,10 @@ impl Store {
         });
         let (mut rows, mut next) = (Vec::new(), None);
         for (visited, (lease, key)) in visits.enumerate() {
+            // The search in each lease compares its keys with the start of the range.
+            writer
+                .meter
+                .charge(work::SEARCH + work::copying(key.map_or(0, <[u8]>::len) + range_start.as_slice().len()));
             let row_start = rows.len();
             let has_row = lock_range.is_none() || key.is_some_and(|key| claim_of(key, lease).is_some());
             if has_row {
@@ -38,6 +42,7 @@ impl Store {
                 self.lease_row(lease, key, key_count, writer.idle_time).encode(&mut rows);
             }
             if visited == self.work_limits.range_keys
+                || writer.check_work().is_err()
                 || has_row && writer.reserve_bytes(rows.len() - row_start).is_err()
             {
                 rows.truncate(row_start);

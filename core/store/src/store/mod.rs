@@ -29,7 +29,7 @@ pub(crate) use snapshot::{is_change, is_head};
 pub(crate) use stream::point_in;
 
 use crate::{
-    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits, is_refresh,
+    List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
     reply::{self, Writer},
     request,
 };
@@ -44,6 +44,7 @@ use iosdb_core::{
     message::{Alarm, Usage, Utilization},
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
+    work::{self, Meter, Work},
 };
 use key::Key;
 use leases::Leases;
@@ -104,6 +105,7 @@ const ALARMS_MAX: usize = 128;
 pub struct Store {
     limits: Limits,
     work_limits: WorkLimits,
+    meter: Meter,
     /// The history is compacted when it exceeds this many bytes. All members have the same setting.
     history_bytes: u64,
     revision: Revision,
@@ -176,6 +178,7 @@ impl Store {
         Self {
             limits,
             work_limits,
+            meter: Meter::default(),
             history_bytes: DEFAULT_HISTORY_BYTES,
             revision: Revision(1),
             log_time: Time::ZERO,
@@ -221,9 +224,19 @@ impl Store {
         self.limits.compacted_bytes_max.min(self.history_bytes)
     }
 
-    /// The number of extra keys that a request with [`Operation::AllowLarge`] may visit.
-    fn large_visits(&self) -> usize {
-        self.work_limits.key_passes.saturating_mul(self.len())
+    /// Runs `act` with a meter of its own, and adds its work to that of the store.
+    #[inline]
+    fn metered<T>(&self, act: impl FnOnce(&Meter) -> T) -> T {
+        let meter = Meter::default();
+        let result = act(&meter);
+        self.meter.charge(meter.reading());
+        result
+    }
+
+    /// Whether a scan of the history that began at the reading `start` should end with its current revision.
+    fn has_scanned_enough(&self, changes: usize, start: Work) -> bool {
+        changes >= self.work_limits.scanned_changes
+            || self.meter.reading().saturating_sub(start) > self.work_limits.request_work / 10
     }
 
     // ---- Changes of single keys. These functions do not record the change in the history; their callers do.
@@ -351,6 +364,9 @@ impl Service for Store {
     }
 
     fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+        // The leader has cut the batch by its own state. In this state, every dry run may be long.
+        let work_end = self.meter.reading() + cost::DRY_RUN_WORK_MAX;
+        let requests = requests.take_while(|_| self.meter.reading() < work_end);
         let times = requests.map(|(caller, request)| self.request_time(caller, request).0);
         Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
@@ -364,24 +380,19 @@ impl Service for Store {
     }
 
     fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = Writer::new(reply, &self.work_limits).for_read();
-        writer.idle_time = leader_time.since(self.log_time);
-        if let Err(error) = self.read_all(List::new(request), &mut writer) {
-            writer.refuse(&error);
-        }
+        self.metered(|meter| {
+            meter.charge(work::copying(request.len()));
+            let mut writer = Writer::new(reply, &self.work_limits, meter).for_read();
+            writer.idle_time = leader_time.since(self.log_time);
+            if let Err(error) = self.read_all(List::new(request), &mut writer) {
+                writer.refuse(&error);
+            }
+        });
     }
 
-    fn query_cost(&self, request: &[u8]) -> usize {
-        let is_short =
-            |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }) | Operation::Auth(_));
-        if List::new(request).items().all(is_short) {
-            return 0;
-        }
-        match List::new(request).items().next() {
-            Some(Operation::Changes(_) | Operation::Backup(_)) => self.page_visits(),
-            Some(Operation::Sizes(_)) => self.size_query_cost(),
-            first => first.and_then(|operation| self.scan_visits(operation)).unwrap_or(0).max(self.len()),
-        }
+    #[inline]
+    fn work(&self) -> Work {
+        self.meter.reading()
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
@@ -460,12 +471,13 @@ impl Service for Store {
     }
 
     fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
-        let mut revision = from;
+        let (mut revision, work_before) = (from, self.meter.reading());
         for (visited, (_, change)) in self.history.range(self.history.first_at(from)..self.history.end()).enumerate() {
-            if change.revision != revision && visited >= self.work_limits.scanned_changes {
+            if change.revision != revision && self.has_scanned_enough(visited, work_before) {
                 return change.revision;
             }
             revision = change.revision;
+            self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
             visit(revision, change.key.as_slice());
         }
         from.max(self.revision.next())

@@ -13,7 +13,7 @@
 //! transaction is counted, and space freed by deletions is not subtracted.
 
 use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, history::ReadView, leases::LEASE_BYTES};
-use crate::{List, Operation, Put, PutLease, reply::Writer};
+use crate::{List, Operation, Put, PutLease, WorkLimits, reply::Writer};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, message::AlarmKind, service::RequestError};
 
@@ -45,12 +45,16 @@ impl Store {
         let quota = self.limits.quota_bytes;
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
         let mut growth = Growth::default();
-        self.estimate_growth(
-            operations,
-            is_below_ceiling,
-            &mut growth,
-            &mut Writer::new(&mut Vec::new(), &self.work_limits),
-        );
+        // No fair queue has ordered this request yet, so it gets little work.
+        let limits = WorkLimits { request_work: self.work_limits.request_work / 10, ..self.work_limits };
+        self.metered(|meter| {
+            self.estimate_growth(
+                operations,
+                is_below_ceiling,
+                &mut growth,
+                &mut Writer::new(&mut Vec::new(), &limits, meter),
+            )
+        });
         let allowance = if is_below_ceiling { growth.freed_bytes + SLACK_BYTES } else { 0 };
         let fits_reserve = self.reserve_used() + growth.reserved_bytes <= (quota / 16).max(RESERVE_BYTES_MIN);
         let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };
@@ -90,7 +94,10 @@ impl Store {
                 Operation::Put(Put { value: None, .. }) => {}
                 Operation::Grant { .. } => growth.reserved_bytes += LEASE_BYTES,
                 Operation::Delete { keys, limit, .. } => {
-                    let deleted = self.entries_at(keys, ReadView::CURRENT).take(DELETED_KEYS_MAX.min(limit as usize));
+                    let deleted = self
+                        .entries_at(keys, ReadView::CURRENT, writer.meter)
+                        .take(DELETED_KEYS_MAX.min(limit as usize))
+                        .take_while(|_| writer.check_work().is_ok());
                     growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {

@@ -3,7 +3,7 @@
 use super::{
     Entry, Store,
     history::{Position, ReadView},
-    key::Key,
+    key::{Key, visit_work},
 };
 use crate::{
     Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
@@ -11,7 +11,10 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
-use iosdb_core::Revision;
+use iosdb_core::{
+    Revision,
+    work::{self, Meter, Work},
+};
 
 /// Scanning this many changes takes about as long as visiting one key.
 const CHANGES_PER_VISIT: u64 = 8;
@@ -24,9 +27,6 @@ pub(super) enum Pagination {
     /// The result must be complete. The request also writes, so a later page could not be read from the same state.
     Forbidden,
 }
-
-/// A sort is charged one extra key visit per this many compared bytes.
-const SORTED_BYTES_PER_VISIT: usize = 1024;
 
 impl Store {
     /// Evaluates a read-only request.
@@ -73,7 +73,7 @@ impl Store {
             }
             Operation::PlanUndo(query) => self.plan_undo(query, writer),
             Operation::Leases { from } => {
-                writer.leases(self.leases.ids_from(from, self.log_time));
+                writer.leases(self.leases.ids_from(from, self.log_time, writer.meter));
                 Ok(())
             }
             Operation::Backup(BackupRequest::Read { position, time }) => self.read_stream(position, time, writer),
@@ -101,12 +101,15 @@ impl Store {
         Ok(true)
     }
 
-    fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
+    pub(super) fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
         let mut is_empty = true;
-        for (_, entry) in self.entries_at(compare.keys, ReadView::at(self.revision)) {
+        for (_, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
+            if let Target::Value(expected) = compare.target {
+                writer.meter.charge(work::comparing(expected.len().min(entry.value.len())));
+            }
             if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
             }
@@ -151,6 +154,7 @@ impl Store {
         }
         let is_plain_count = range.part == Part::Count && !range.is_filtered();
         let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
+        let (meter, work_max) = (writer.meter, writer.work_max);
         let mut found = writer.pairs(false);
         // Compare with the latest change, not with the store's revision, which excludes the changes of this request.
         let is_current = view.revision >= self.history.latest();
@@ -158,13 +162,13 @@ impl Store {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
             return found.end(self.len() as u64 > u64::from(range.limit), b"");
         }
-        if may_use_index && let Some(count) = self.count_by_index(range.keys, view) {
+        if may_use_index && let Some(count) = self.count_by_index(range.keys, view, meter, work_max / 2) {
             found.add_to_count(count);
             return found.end(false, b"");
         }
         let WorkLimits { request_keys, range_keys, .. } = self.work_limits;
         let visited_max = if range.part == Part::Count { request_keys } else { range_keys };
-        for (visited, (key, entry)) in self.entries_at(range.keys, view).enumerate() {
+        for (visited, (key, entry)) in self.entries_at(range.keys, view, meter).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
@@ -188,9 +192,15 @@ impl Store {
     }
 
     /// Counts the keys in `view` without visiting them. It takes the current count from the key index, and corrects it
-    /// for the changes after `view`. Returns `None` if there are so many such changes that visiting the keys is faster.
-    fn count_by_index(&self, keys: Keys<'_>, view: ReadView) -> Option<u64> {
-        let (history, mut count) = (&self.history, self.entries.count(keys, usize::MAX) as u64);
+    /// for the changes after `view`. Returns `None` if there are so many such changes that visiting the keys is faster,
+    /// or if `meter` reaches `work_max`.
+    fn count_by_index(&self, keys: Keys<'_>, view: ReadView, meter: &Meter, work_max: Work) -> Option<u64> {
+        let count_max = work_max / work::COUNT;
+        let (history, mut count) = (&self.history, self.entries.count(keys, count_max as usize) as u64);
+        meter.charge(work::SEARCH + count * work::COUNT);
+        if count == count_max {
+            return None;
+        }
         if view.revision >= history.latest() {
             return Some(count);
         }
@@ -201,6 +211,10 @@ impl Store {
         // Each key that was deleted since `view` is added back, and each key that was created since is subtracted.
         let mut created = 0;
         for (_, change) in history.range(first..history.end()) {
+            meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
+            if meter.reading() > work_max {
+                return None;
+            }
             if (change.is_deletion || change.before.is_none()) && keys.contains(change.key.as_slice()) {
                 *if change.is_deletion { &mut count } else { &mut created } += 1;
             }
@@ -216,15 +230,19 @@ impl Store {
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
-        for (key, entry) in self.entries_at(range.keys, view) {
+        let mut pass_work = 0;
+        for (key, entry) in self.entries_at(range.keys, view, writer.meter) {
             let compared_bytes = match (range.order.by, entry) {
                 (SortBy::Value, Some(entry)) => entry.value.len(),
                 (SortBy::Key, _) => key.as_slice().len(),
                 _ => 0,
             };
-            (0..=compared_bytes / SORTED_BYTES_PER_VISIT).try_for_each(|_| writer.visit())?;
+            pass_work += work::SKIP + work::comparing(compared_bytes);
+            writer.visit()?;
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
+        writer.meter.charge(pass_work * Work::from(entries.len().max(1).ilog2()));
+        writer.check_work()?;
         // The sort is stable, so ties stay in ascending order of their keys, even in a descending sort.
         let Order { by, descending } = range.order;
         entries.sort_by(|one, other| if descending { compare_by(by, other, one) } else { compare_by(by, one, other) });
@@ -245,39 +263,49 @@ impl Store {
         &'s self,
         keys: Keys<'s>,
         view: ReadView,
+        meter: &'s Meter,
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
+        meter.charge(work::SEARCH + work::copying(keys.first().len()));
         // Most reads and conditions are about the current entry of one key, which needs no search in the ordered map.
         let hinted = if let Keys::One(key) = keys { self.entries.get_hinted(key) } else { None };
         let mut hinted = hinted.filter(|(_, entry)| view.includes(entry.metadata.modified, entry.change));
-        let mut scan = hinted.is_none().then(|| self.scan(keys, view));
+        let mut scan = hinted.is_none().then(|| self.scan(keys, view, meter));
         core::iter::from_fn(move || match &mut scan {
             Some(scan) => scan.next(),
             None => hinted.take().map(|(key, entry)| (key, Some(entry))),
         })
+        .inspect(|(key, _)| meter.charge(visit_work(key.as_slice())))
     }
 
     /// The general case of [`Store::entries_at`]: merges the current keys with the deleted keys of the history.
-    fn scan<'s>(&'s self, keys: Keys<'s>, view: ReadView) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
+    fn scan<'s>(
+        &'s self,
+        keys: Keys<'s>,
+        view: ReadView,
+        meter: &'s Meter,
+    ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
         let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A key that was deleted before the view is absent in it.
         let first_deletion = (view.revision < history.latest()).then(|| history.first_at(view.revision.next()));
         let mut deleted_keys = first_deletion.map(|first| history.deleted_keys(&from, first).peekable());
-        let entry_in_view = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
-        let entries = core::iter::from_fn(move || {
+        let entry_in_view = move |latest| {
+            meter.charge(work::SEARCH);
+            history.first_after(view, latest).map(|change| change.before.as_ref())
+        };
+        core::iter::from_fn(move || {
             let is_current_key_next = match (current.peek(), deleted_keys.as_mut().and_then(|keys| keys.peek())) {
                 (Some((one, _)), Some((other, _))) => one < other,
                 (one, _) => one.is_some(),
             };
             if !is_current_key_next {
-                let (key, latest) = deleted_keys.as_mut()?.next()?;
+                let (key, latest) = deleted_keys.as_mut()?.next().filter(|(key, _)| keys.contains(key.as_slice()))?;
                 return Some((key, entry_in_view(latest).flatten()));
             }
-            let (key, entry) = current.next()?;
+            let (key, entry) = current.next().filter(|(key, _)| keys.contains(key.as_slice()))?;
             let is_included = view.includes(entry.metadata.modified, entry.change);
             Some((key, if is_included { Some(entry) } else { entry_in_view(entry.change).flatten() }))
-        });
-        entries.take_while(move |(key, _)| keys.contains(key.as_slice()))
+        })
     }
 }
 

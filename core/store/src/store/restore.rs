@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 impl Store {
     /// The leases that have not expired, in the order of their ids.
     pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
-        self.leases.ids_from(LeaseId::NONE, self.log_time)
+        self.leases.ids_from(LeaseId::NONE, self.log_time, &self.meter)
     }
 
     /// Drops the history, the alarms, the tokens, and the expired leases with their keys. With

@@ -6,7 +6,11 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
-use iosdb_core::{Revision, service::word_bytes};
+use iosdb_core::{
+    Revision,
+    service::word_bytes,
+    work::{self, Work},
+};
 
 /// The work for one page of results is counted in units called visits. A key costs two visits, plus one for every
 /// `KEY_BYTES_PER_VISIT` bytes of its length. So the limit on visits also bounds the length of the reply.
@@ -25,12 +29,6 @@ struct Tally<'s> {
 }
 
 impl Store {
-    /// An upper bound on the bytes of keys that one page reads. The number of keys would be a poor measure of the cost,
-    /// because keys may be long.
-    pub(super) fn size_query_cost(&self) -> usize {
-        ((self.bytes + self.history.bytes()) as usize).min(self.work_limits.request_keys * KEY_BYTES_PER_VISIT)
-    }
-
     pub(super) fn read_sizes(&self, query: SizeQuery<'_>, writer: &mut Writer<'_>) {
         let mut tally = Tally {
             query,
@@ -46,6 +44,7 @@ impl Store {
             Measure::History { .. } => self.tally_history(&mut tally),
             Measure::Keys { .. } | Measure::Children | Measure::Matches(_) => self.tally_keys(&mut tally),
         };
+        writer.meter.charge(tally.visits as Work * work::VISIT);
         tally.rows.sort_unstable_by_key(|row| row.name);
         let (rows, largest) = (encode_list(&tally.rows), encode_list(&tally.largest));
         writer.sizes(SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor: cursor.as_deref() });

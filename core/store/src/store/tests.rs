@@ -15,6 +15,7 @@ mod restore;
 mod sessions;
 mod snapshot;
 mod stamps;
+mod work;
 
 const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
                          read-only request sorted by key";

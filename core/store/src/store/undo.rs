@@ -4,7 +4,7 @@
 use super::{
     Entry, Store,
     history::{Position, ReadView},
-    key::Key,
+    key::{Key, visit_work},
 };
 use crate::{
     Codec, ExecutionError, Keys, List,
@@ -13,7 +13,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::ops::Bound;
-use iosdb_core::Revision;
+use iosdb_core::{Revision, work};
 
 /// A key, its entry (`None` if the key is deleted), and the position of its latest change in the history.
 type KnownKey<'s> = (&'s Key, Option<&'s Entry>, Position);
@@ -33,11 +33,15 @@ impl Store {
         let (mut steps, mut next) = (Vec::new(), None);
         let scope_start = self.history.first_at(scope.first);
         for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
+            writer.meter.charge(visit_work(key.as_slice()) + work::SEARCH);
             let candidate = if latest >= scope_start { self.candidate(known, scope) } else { None };
             // Every candidate counts against the reply's byte limit, even if the key already has the wanted value,
             // because comparing the values takes time.
             let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
-            if visited == self.work_limits.range_keys || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err()) {
+            if visited == self.work_limits.range_keys
+                || writer.check_work().is_err()
+                || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err())
+            {
                 next = Some(key.as_slice());
                 break;
             }

@@ -6,9 +6,8 @@
 //! the gateway answers the reads from the store's history. The write is still atomic, and each read sees the state that
 //! it would have seen inside the transaction.
 //!
-//! A read-only transaction with conditions on very many keys also goes through the log as a large request. Such a
-//! transaction blocks the member for a long time, and the other members tolerate such a pause only while the member
-//! executes a log entry.
+//! A read-only transaction with conditions on very many keys also goes through the log as a large request. The
+//! store's limit on the work of one write holds for all large requests.
 
 use super::{
     kv::execute_transaction,
@@ -21,6 +20,7 @@ use crate::{
     messages::etcdserverpb::{
         RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
+    refusals::Limit,
 };
 use iosdb_core::Revision;
 
@@ -59,7 +59,8 @@ async fn execute(
     if let Some(permit) = &mut permit {
         permit.wait(call).await?;
     }
-    let (revision, mut partial) = execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await?;
+    let (revision, mut partial) =
+        execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await.map_err(with_advice)?;
     let mut executed = Vec::new();
     collect_executed(transaction, &partial.response, &mut executed);
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);
@@ -71,6 +72,15 @@ async fn execute(
         snapshot.changes += changes_of(response);
     }
     Ok((revision, partial, permit))
+}
+
+/// etcd has no limit on the work of a write, so its text alone would mislead.
+fn with_advice(error: Error) -> Error {
+    if error.limit != Some(Limit::RequestKeys) {
+        return error;
+    }
+    let advice = "it touches too many keys or bytes; split it, or spread its keys over more leases";
+    Error { text: format!("{}: {advice}", error.text).into(), ..error }
 }
 
 fn remove_reads(transaction: &mut TxnRequest) {

@@ -59,9 +59,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("lease_rounds", 1..=4, Cost::Nothing),
     limit("urgent_bytes", 1..=32, Cost::Nothing),
     limit("snapshot_keys_per_step", 1..=8, Cost::Nothing),
-    limit("answer_bytes_per_step", 1..=256, Cost::Nothing),
+    limit("work_per_step", 1..=4096, Cost::Nothing),
     limit("watch_response_bytes", 1..=512, Cost::Nothing),
-    limit("watch_bytes_per_step", 1..=1024, Cost::Nothing),
     limit("scanned_changes", 1..=8, Cost::Nothing),
     limit("authors", 1..=4, Cost::Nothing),
     limit("queue_bytes", 1..=512, Cost::Refusals),
@@ -75,12 +74,11 @@ pub const LOWERED: &[LoweredLimit] = &[
     // session, and a restarted client has no room for a second session.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
-    // The lowest values of the next six limits leave room for an operation on one key.
+    // The lowest values of the next five limits leave room for an operation on one key.
     limit("reply_bytes", 64..=160, Cost::ShortReplies),
     limit("range_keys", 1..=3, Cost::ShortReplies),
     limit("request_keys", 2..=3, Cost::ShortReplies),
     limit("deletion_bytes", 64..=200, Cost::ShortReplies),
-    limit("key_passes", 0..=0, Cost::ShortReplies),
     limit("expired_keys", 1..=1, Cost::ShortReplies),
     limit("gateway_unread_bytes_max", 1..=256, Cost::Nothing),
     limit("gateway_watch_credit_bytes", 2..=1024, Cost::Nothing),

@@ -93,9 +93,6 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         // A revision is fragmented only if its events exceed both `reply_bytes` and `watch_response_bytes`.
         limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
     }
-    if store_limits.key_passes == 0 {
-        store_limits.request_keys = store_limits.request_keys.min(3);
-    }
     let default = iosdb_gateway::Limits::default();
     if gateway_limits.session_requests_max < default.session_requests_max {
         // Each session needs keep-alives, and a scenario's timeouts leave time to keep only a few sessions alive.

@@ -266,9 +266,8 @@ record! { Cluster {
     "snapshot_keys_per_step" => options.limits.snapshot_keys_per_step;
     "ready_read_bytes" => options.limits.ready_read_bytes;
     "slow_client_bytes" => options.limits.slow_client_bytes;
-    "answer_bytes_per_step" => options.limits.answer_bytes_per_step;
+    "work_per_step" => options.limits.work_per_step;
     "watch_response_bytes" => options.limits.watch_response_bytes;
-    "watch_bytes_per_step" => options.limits.watch_bytes_per_step;
     "sessions" => options.limits.sessions;
     "log_memory_bytes" => options.limits.log_memory_bytes;
     "cached_reply_bytes" => options.limits.cached_reply_bytes;
@@ -277,7 +276,6 @@ record! { Cluster {
     "range_keys" => store_limits.range_keys;
     "request_keys" => store_limits.request_keys;
     "deletion_bytes" => store_limits.deletion_bytes;
-    "key_passes" => store_limits.key_passes;
     "expired_keys" => store_limits.expired_keys;
     "scanned_changes" => store_limits.scanned_changes;
     "authors" => store_limits.authors;

@@ -161,10 +161,9 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
          promise_bytes, omitted_bytes, resend_proposals, log_gap_entries, withheld_effects, disk_backlog_bytes, \
          compact_entries, lease_rounds, queue_bytes, urgent_bytes, snapshot_reads, snapshot_keys_per_step, \
-         ready_read_bytes, slow_client_bytes, answer_bytes_per_step, watch_response_bytes, watch_bytes_per_step, \
+         ready_read_bytes, slow_client_bytes, work_per_step, watch_response_bytes, \
          sessions, log_memory_bytes, \
          cached_reply_bytes, batch_reply_bytes, reply_bytes, range_keys, request_keys, deletion_bytes, \
-         key_passes, \
          expired_keys, scanned_changes, authors, client_in_flight, client_operations, watch_credit, \
          gateway_unread_bytes_max, gateway_watch_credit_bytes, gateway_fragment_bytes, gateway_refresh_batch_max, \
          gateway_ended_watches_max, gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \

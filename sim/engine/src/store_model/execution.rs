@@ -1,6 +1,6 @@
 //! The meaning of each operation. Replies have the encoding that `core/store/src/reply.rs` documents.
 //!
-//! The model ignores the limit on the number of alarms, because a simulated store never comes near it.
+//! The model ignores the limits on alarms and on work, because a simulated store never comes near them.
 
 use super::{Change, Entry, Lease, State, StoreModel};
 use iosdb_core::{Index, LeaseId, Span};
@@ -34,8 +34,8 @@ pub(super) struct Execution<'a> {
     operation_count: u32,
     /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
-    /// Set by `AllowLarge`: the number of additional keys that the request may visit.
-    extra_visits: Option<usize>,
+    /// Set by `AllowLarge`: the request may visit and delete any number of keys.
+    is_large: bool,
     deletion_bytes: usize,
     /// Whether this read request has already run a count-only range. Only the first count-only range may count the
     /// keys of an interval without visiting them.
@@ -56,7 +56,7 @@ impl<'a> Execution<'a> {
             user: None,
             operation_count: 0,
             may_rewrite: false,
-            extra_visits: None,
+            is_large: false,
             deletion_bytes: 0,
             has_counted: false,
             reply_bytes: 0,
@@ -130,9 +130,7 @@ impl<'a> Execution<'a> {
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
             Operation::Backup(_) => unreachable!("only drills send backup operations, and drills do not use the model"),
             Operation::AllowRewrites => self.may_rewrite = true,
-            Operation::AllowLarge => {
-                _ = self.extra_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
-            }
+            Operation::AllowLarge => self.is_large = true,
             Operation::Auth(request) => {
                 let reply = Rc::make_mut(&mut self.state.users).execute(request, self.index, self.state.log_time);
                 return Ok([vec![12], encode_list(&[reply.unwrap_or_else(AuthReply::Failed)])].concat());
@@ -151,14 +149,13 @@ impl<'a> Execution<'a> {
 
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        let visits_max = self.model.limits.request_keys + self.extra_visits.unwrap_or(0);
-        let name = if self.extra_visits.is_some() { "key_passes" } else { "request_keys" };
-        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach(name))
+        let visits_max = if self.is_large { usize::MAX } else { self.model.limits.request_keys };
+        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach("request_keys"))
     }
 
     /// Fails if `bytes`, the total size of some deletion events, exceeds the limit. `AllowLarge` lifts that limit.
     fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
-        let is_too_large = self.extra_visits.is_none() && bytes > self.model.limits.deletion_bytes;
+        let is_too_large = !self.is_large && bytes > self.model.limits.deletion_bytes;
         if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }
     }
 

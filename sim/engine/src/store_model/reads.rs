@@ -100,15 +100,7 @@ impl Execution<'_> {
     }
 
     fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
-        for (key, entry) in visited {
-            let compared_bytes = match order.by {
-                SortBy::Key => key.len(),
-                SortBy::Value => entry.as_ref().map_or(0, |entry| entry.value.len()),
-                _ => 0,
-            };
-            // Each full KiB that is compared costs one more visit.
-            (0..=compared_bytes / 1024).try_for_each(|_| self.visit())?;
-        }
+        visited.iter().try_for_each(|_| self.visit())?;
         let mut found: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
         found.sort_by(|one, other| {
             let ordering = match order.by {

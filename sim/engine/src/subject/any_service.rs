@@ -187,8 +187,8 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.query_at(leader_time, request, reply));
         }
 
-        fn query_cost(&self, request: &[u8]) -> usize {
-            delegate!(self, service => service.query_cost(request))
+        fn work(&self) -> iosdb_core::work::Work {
+            delegate!(self, service => service.work())
         }
 
         fn has_garbage(&self) -> bool {

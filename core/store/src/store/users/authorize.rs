@@ -10,16 +10,15 @@ use super::{
 };
 use crate::{
     Keys, List, Operation, Put, PutLease, Store, Watch,
-    auth::{AuthRequest, BUILT_IN_ROLES, ROOT, Subject},
+    auth::{AuthRequest, BUILT_IN_ROLES, FIELD_BYTES_MAX, ROOT, Subject},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
-use core::{
-    cell::{Cell, OnceCell},
-    num::NonZeroU64,
-};
+use core::{cell::OnceCell, num::NonZeroU64};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
     rights::{Action, Denial, Right},
+    service::KeyRange,
+    work::{self, Meter, Work},
 };
 
 impl Users {
@@ -66,19 +65,20 @@ impl Store {
         let is_allowed = if auth_request(action).is_some_and(is_for_members) {
             caller.principal() == Principal::Member
         } else {
-            !self.users.status.is_enabled || self.allows(caller, action)?
+            !self.users.status.is_enabled || self.metered(|meter| self.allows(caller, action, meter))?
         };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
     }
 
-    fn allows(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<bool, Denial> {
+    fn allows(&self, caller: CallerRef<'_>, action: Action<'_>, meter: &Meter) -> Result<bool, Denial> {
         let Some((name, user)) = self.users.user_of(caller)? else { return Ok(allows_member(action)) };
         if user.roles.contains(ROOT) {
             return Ok(true);
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
-        let (hops, merged, checked_leases) = Default::default();
-        let mut check = Check { store: self, name, user, roles, hops, merged, checked_leases };
+        meter.charge(user.roles.len() as Work * work::VISIT);
+        let (merged, checked_leases) = Default::default();
+        let mut check = Check { store: self, name, user, roles, meter, merged, checked_leases };
         Ok(match action {
             Action::Request(request) => check.allows_all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.may_read(watch.keys)),
@@ -104,10 +104,9 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    /// The number of *hops* so far. A role permits intervals of keys, and it may take intervals of several roles to
-    /// cover one requested range. A hop is a step from an interval of one role to an interval of another.
-    hops: Cell<usize>,
-    /// The permissions of all `roles`, merged into one role. It is built only after many hops.
+    /// The work of the searches in roles so far.
+    meter: &'s Meter,
+    /// The permissions of all `roles`, merged into one role. It is built only after many searches.
     merged: OnceCell<Role>,
     /// The leases whose keys have already been checked. A request may name the same lease many times.
     checked_leases: BTreeSet<LeaseId>,
@@ -192,14 +191,24 @@ impl<'s> Check<'s> {
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
-        // A single range may need a hop for each permission, and a request may have many ranges. Merging the roles
-        // costs about one step per permission. So the roles are merged once there have been more hops than permissions.
-        let hops = self.hops.get();
-        if hops > 0 && hops > self.roles.iter().map(|role| role.permissions.len()).sum() {
-            let merge = || Role::from(self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>());
-            return covers([intervals(self.merged.get_or_init(merge))].into_iter(), keys, &self.hops);
+        covers(keys, |key| self.interval_of(intervals, key))
+    }
+
+    /// An interval of some role that contains `key`.
+    fn interval_of(&self, intervals: fn(&Role) -> &Intervals, key: &[u8]) -> Option<&KeyRange> {
+        // A request may need a search in each role for each of its keys, and for each permission within its ranges. So
+        // the roles are merged once the searches have cost as much as merging does.
+        let merge_work = || self.roles.iter().map(|role| role.permissions.len() as Work * work::SEARCH).sum::<Work>();
+        if self.roles.len() > 1 && self.merged.get().is_none() && self.meter.reading() > merge_work() {
+            self.meter.charge(merge_work());
+            self.merged
+                .get_or_init(|| self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>().into());
         }
-        covers(self.roles.iter().map(|role| intervals(role)), keys, &self.hops)
+        let search = |role| {
+            self.meter.charge(work::VISIT + work::comparing(key.len().min(FIELD_BYTES_MAX)));
+            intervals(role).containing(key)
+        };
+        self.merged.get().map_or_else(|| self.roles.iter().copied().find_map(search), search)
     }
 
     /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, the user needs write
@@ -218,7 +227,8 @@ impl<'s> Check<'s> {
     fn may_write_keys_of(&self, lease: LeaseId) -> bool {
         let mut from: &[u8] = b"";
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
-            let Some(range) = self.roles.iter().find_map(|role| role.writable.containing(key.as_slice())) else {
+            self.meter.charge(work::SEARCH);
+            let Some(range) = self.interval_of(|role| &role.writable, key.as_slice()) else {
                 return false;
             };
             let Some(end) = &range.end else { break };

@@ -135,7 +135,7 @@ impl Store {
 
     fn bytes_with_prefix(&self, prefix: &[u8]) -> u64 {
         let end = &mut Vec::new();
-        let entries = self.entries_at(Keys::with_prefix(prefix, b"", end), ReadView::CURRENT);
+        let entries = self.entries_at(Keys::with_prefix(prefix, b"", end), ReadView::CURRENT, &self.meter);
         entries.filter_map(|(key, entry)| Some(entry?.weight(key))).sum()
     }
 

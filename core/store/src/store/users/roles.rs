@@ -5,7 +5,6 @@ use crate::{
     auth::{Allow, Permission},
 };
 use alloc::vec::Vec;
-use core::cell::Cell;
 use iosdb_core::service::KeyRange;
 use serde::{Deserialize, Serialize};
 
@@ -59,21 +58,16 @@ impl Intervals {
 }
 
 /// Whether every key in `keys` is in an interval of some role. For an empty range, only the lower bound is checked.
-/// `hops` counts the work: it grows by one whenever an interval ends within `keys` and the next one must be found.
-pub(super) fn covers<'r>(
-    roles: impl Iterator<Item = &'r Intervals> + Clone,
-    keys: Keys<'_>,
-    hops: &Cell<usize>,
-) -> bool {
+/// `interval_of` finds an interval that contains a key.
+pub(super) fn covers<'r>(keys: Keys<'_>, interval_of: impl Fn(&[u8]) -> Option<&'r KeyRange>) -> bool {
     let mut from = keys.first();
     // The loop terminates: `from` strictly increases, so each interval is found at most once.
-    while let Some(range) = roles.clone().find_map(|intervals| intervals.containing(from)) {
+    while let Some(range) = interval_of(from) {
         match (keys, range.end.as_deref()) {
             (_, None) | (Keys::One(_), _) => return true,
             (Keys::Between(_, keys_end), Some(end)) if keys_end <= end => return true,
             (Keys::Between(..) | Keys::From(_), Some(end)) => from = end,
         }
-        hops.set(hops.get() + 1);
     }
     false
 }

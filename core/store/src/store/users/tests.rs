@@ -504,10 +504,10 @@ fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
 }
 
 #[test]
-fn cost_estimate_respects_the_key_visit_limit() {
+fn cost_estimate_respects_the_work_limit() {
     let mut it = Harness::new();
     (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
-    it.store.work_limits.request_keys = 100;
+    it.store.work_limits.request_work = 300_000;
     let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
     let request = encode_list(&[Operation::AllowLarge, delete_all]);
     let time = |name, count| it.store.request_time(user(name).borrowed(), &request.repeat(count));
@@ -529,17 +529,19 @@ fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
         Operation::Leases { from: LeaseId::NONE },
     ] {
         let request = encode_list(&[scan]);
-        assert!(it.store.query_cost(&request) >= 100, "{scan:?} as a read");
+        let before = it.store.work();
+        it.store.query(&request, &mut Vec::new());
+        assert!(it.store.work() - before >= 100, "{scan:?} as a read");
         assert!(it.store.request_time(user("root").borrowed(), &request) > Span::ZERO, "{scan:?} as a write");
     }
 }
 
 #[test]
-fn sorting_long_values_counts_against_the_key_visit_limit() {
+fn sorting_long_values_counts_against_the_work_limit() {
     let mut it = Harness::new();
     it.permit("ada", b"a", b"z", Allow::ReadWrite);
     assert_eq!(it.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
-    it.store.work_limits.request_keys = 100;
+    it.store.work_limits.request_work = 20_000;
     let failure = [SortBy::Version, SortBy::Value].map(|by| {
         let (keys, order) = (Keys::Between(b"a", b"z"), Order { by, descending: false });
         it.failure(&[Operation::Range(Range { order, part: Part::Keys, ..Range::new(keys) })])

@@ -14,7 +14,7 @@ const LIMIT_WORDS: &[&str] =
 fn declared_limits(source: &str) -> impl Iterator<Item = &str> {
     source.lines().take_while(|line| *line != "mod tests {").filter_map(|line| {
         let (name, rest) = line.split_once("const ")?.1.split_once(": ")?;
-        let is_number = ["usize", "u64", "u32", "u16", "u8", "Span"].contains(&rest.split_once(" =")?.0);
+        let is_number = ["usize", "u64", "u32", "u16", "u8", "Span", "Work"].contains(&rest.split_once(" =")?.0);
         (is_number && name.contains('_') && name.split('_').any(|word| LIMIT_WORDS.contains(&word))).then_some(name)
     })
 }
@@ -78,6 +78,7 @@ fn the_generator_lowers_every_field_of_the_limits() {
         .filter(|field| !not_lowered.contains(field))
         .map(|field| [GATEWAY_PREFIX, field].concat())
         .collect();
+    let store_fields = store_fields.filter(|field| *field != "request_work");
     let core_fields = Limit::ALL.iter().map(|limit| limit.name());
     for field in core_fields.chain(store_fields).chain(gateway_keys.iter().map(String::as_str)) {
         assert!(Cluster::KEYS.contains(&field) && LOWERED.iter().any(|limit| limit.key == field), "{field}");

@@ -48,7 +48,7 @@ impl Reason {
             "etcdserver: too many requests" => Self::TooManyRequests,
             "etcdserver: rpc not supported for learner" => Self::Learner,
             "etcdserver: mvcc: database space exceeded" => Self::NoSpace,
-            "etcdserver: request is too large" => Self::TooLarge,
+            text if text.starts_with("etcdserver: request is too large") => Self::TooLarge,
             "etcdserver: corrupt cluster" => Self::Corrupt,
             "etcdserver: user name is empty" => Self::NoUser,
             "etcdserver: invalid auth token" => Self::InvalidToken,

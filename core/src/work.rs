@@ -1,0 +1,138 @@
+//! The meter for work on the node's thread.
+//!
+//! Code charges a [`Meter`] where it visits, searches, copies or sends something. The core has no clock, so each of
+//! these has a fixed price. The readings bound three things:
+//! - **A request.** At its limit, a read ends its page, and a write is refused whole.
+//! - **A batch.** Once a tenant has run up debts, its further requests in the batch are refused as overload.
+//! - **A step.** Batches, reads and watches beyond [`work_per_step`](crate::Limits::work_per_step) wait for the next.
+//!
+//! The first two decide the results of writes. So the prices are part of the replicated behaviour, and what a write is
+//! charged must depend only on the replicated state, never on a cache or on the shape of a tree.
+
+use crate::fair::{Shares, Tenant};
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// An amount of work. One unit takes about a nanosecond.
+pub type Work = u64;
+
+/// Passing an item of an index without reading it.
+pub const COUNT: Work = 5;
+/// Reading the next item of a list.
+pub const SKIP: Work = 20;
+/// Following a pointer to an item.
+pub const VISIT: Work = 100;
+/// A search in a tree.
+pub const SEARCH: Work = 400;
+/// A response to a client, without its payload.
+pub const RESPONSE: Work = 512;
+/// A byte of a response. The driver renders, encrypts and writes it on the same thread.
+const SENT_BYTE: Work = 8;
+
+/// The work that each byte of a request pays for. Queues and batches are limited in bytes, which bounds that work.
+const PAID_BY_BYTE: Work = 32;
+const PAID_BY_REQUEST: Work = 4000;
+const DEBT_MAX: usize = 20_000_000;
+
+#[inline]
+pub const fn comparing(bytes: usize) -> Work {
+    bytes as Work / 4
+}
+
+/// Copying, hashing or parsing.
+#[inline]
+pub const fn copying(bytes: usize) -> Work {
+    bytes as Work
+}
+
+#[inline]
+pub const fn sending(bytes: usize) -> Work {
+    bytes as Work * SENT_BYTE
+}
+
+/// The part of `work` that the bytes of its request do not pay for.
+#[inline]
+pub const fn unpaid(request: &[u8], work: Work) -> Work {
+    work.saturating_sub(PAID_BY_REQUEST + PAID_BY_BYTE * request.len() as Work)
+}
+
+/// The bytes that a [fair queue](crate::fair) charges for `work`.
+#[inline]
+pub(crate) const fn as_bytes(work: Work) -> usize {
+    (work / SENT_BYTE) as usize
+}
+
+/// Adds up the work of one thread. Its reading is not part of any state, so all meters are equal.
+#[derive(Debug, Default)]
+pub struct Meter(
+    /// Atomic only so that its owner stays `Sync`.
+    AtomicU64,
+);
+
+impl Meter {
+    #[inline]
+    pub fn charge(&self, work: Work) {
+        self.0.store(self.reading() + work, Relaxed);
+    }
+
+    #[inline]
+    pub fn reading(&self) -> Work {
+        self.0.load(Relaxed)
+    }
+}
+
+impl Clone for Meter {
+    fn clone(&self) -> Self {
+        Self(self.reading().into())
+    }
+}
+
+impl PartialEq for Meter {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Meter {}
+
+/// For a run of requests that cannot be interrupted, the work of each tenant beyond what its bytes have paid for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Debts {
+    shares: Shares,
+    largest: usize,
+}
+
+impl Debts {
+    #[inline]
+    pub(crate) fn charge(&mut self, tenant: impl FnOnce() -> Tenant, request: &[u8], work: Work) {
+        let debt = unpaid(request, work);
+        if debt > 0 {
+            let tenant = tenant();
+            self.shares.add(tenant, debt.min(DEBT_MAX as Work) as usize);
+            self.largest = self.largest.max(self.shares.of(tenant));
+        }
+    }
+
+    /// Whether the tenant's next request must be refused. The largest debtor does not count against the others.
+    #[inline]
+    pub(crate) fn bars(&self, tenant: impl FnOnce() -> Tenant) -> bool {
+        let total = self.shares.total();
+        total >= DEBT_MAX && self.shares.of(tenant()).max(total - self.largest) >= DEBT_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_debtor_bars_only_itself_and_two_bar_everybody() {
+        let mut debts = Debts::default();
+        let mut charge = |tenant, request: &[u8]| {
+            debts.charge(|| Tenant(tenant), request, 30_000_000);
+            [1, 2, 3].map(|tenant| debts.bars(|| Tenant(tenant)))
+        };
+        assert_eq!(charge(1, &[0].repeat(1 << 20)), [false; 3]);
+        assert_eq!(charge(1, b""), [true, false, false]);
+        assert_eq!(charge(2, b""), [true; 3]);
+    }
+}
