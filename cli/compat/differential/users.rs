@@ -101,6 +101,14 @@ impl Comparison {
         }
     }
 
+    fn is_empty_in_ios(&mut self, id: i64) -> bool {
+        let (user, request) = (self.users.current, pb::LeaseTimeToLiveRequest { id, keys: true });
+        self.act_as(ROOT);
+        let replies = self.servers[0].call::<pb::LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &[request]);
+        self.act_as(user);
+        replies.unwrap()[0].keys.is_empty()
+    }
+
     /// Counts whether Ios allowed or denied a call. If only one server denied the call, and that is a known difference,
     /// `root` repeats the call on that server.
     pub fn settle_verdicts<R: HasHeader>(
@@ -113,11 +121,15 @@ impl Comparison {
         let leases = Vec::from_iter(requests.iter().flat_map(|request| used_leases(method, request)));
         if user != ROOT {
             self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
-            let is_foreign = |lease| self.users.owners.get(lease).is_some_and(|owner| *owner != user);
-            let uses_foreign_lease = leases.iter().any(is_foreign);
-            assert!(!uses_foreign_lease || results[0].is_err(), "{} has used the lease of another user", USERS[user]);
+            let owned = leases.iter().filter(|lease| self.users.owners.contains_key(lease));
+            let (own, foreign): (Vec<i64>, Vec<i64>) = owned.partition(|lease| self.users.owners[*lease] == user);
+            // A write that has succeeded may itself have emptied the lease.
+            let is_unchanged = denied[0] || method == KEEP_ALIVE;
+            let uses_empty_lease = is_unchanged && foreign.iter().any(|id| self.is_empty_in_ios(*id));
+            assert!(!uses_empty_lease || denied[0], "{} has used the empty lease of another user", USERS[user]);
             let difference = match (denied, method) {
-                ([true, false], _) if uses_foreign_lease => Some("the lease of another user"),
+                ([true, false], _) if uses_empty_lease => Some("the empty lease of another user"),
+                ([false, true], REVOKE | KEEP_ALIVE) if !own.is_empty() => Some("the user's own lease"),
                 ([true, false], "Lease/LeaseLeases") => Some("the list of leases"),
                 ([false, true], _) if has_empty_interval(method, &requests[0]) => Some(EMPTY_INTERVAL),
                 // The caller compares the results, and reports any other difference.
@@ -281,6 +293,13 @@ impl Comparison {
         self.act_as(1);
         self.call_expecting_equal::<pb::LeaseGrantResponse>(GRANT, &pb::LeaseGrantRequest { id: 1, ttl: 100_000 });
         self.compare_leases();
+        self.act_as(2);
+        self.call_expecting_equal::<pb::LeaseKeepAliveResponse>(KEEP_ALIVE, &pb::LeaseKeepAliveRequest { id: 1 });
+        self.act_as(ROOT);
+        let put = pb::PutRequest { key: "d".into(), lease: 1, ..Default::default() };
+        self.call_expecting_equal::<pb::PutResponse>(PUT, &put);
+        self.act_as(1);
+        self.call_expecting_equal::<pb::LeaseRevokeResponse>(REVOKE, &pb::LeaseRevokeRequest { id: 1 });
         let range = pb::RangeRequest { key: "a".into(), range_end: "e".into(), revision: -2, ..Default::default() };
         self.transaction(&pb::TxnRequest {
             failure: vec![operation(Request::RequestRange(range))],

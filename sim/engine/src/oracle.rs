@@ -92,8 +92,8 @@ oracles! {
     /// due to the quota or to an alarm, and the state of every member.
     Model = "model",
     /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
-    /// caller that has the right is never denied. A session and a lease serve only their owner, and a token is valid at
-    /// every member.
+    /// caller that has the right is never denied. A session and an empty lease serve only their owner, and a token is
+    /// valid at every member.
     Rights = "rights",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.

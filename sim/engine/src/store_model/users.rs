@@ -230,11 +230,11 @@ impl Rights<'_> {
                 let may_compare = compares.items().all(|compare| self.cover(compare.keys, Allow::Read));
                 may_compare && self.allow_all(then) && self.allow_all(otherwise)
             }
-            Operation::Refresh { leases } => leases.items().all(|lease| self.may_use_lease(lease)),
+            Operation::Refresh { leases } => leases.items().all(|lease| self.owns(lease) || self.may_use_lease(lease)),
             Operation::Sizes(query) => self.cover(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
             Operation::PlanUndo(query) => self.cover(query.keys, Allow::Read),
             Operation::DescribeLeases(query) => self.cover(query.locks.unwrap_or(Keys::ALL), Allow::Read),
-            Operation::Revoke { lease } => self.may_use_lease(lease),
+            Operation::Revoke { lease } => self.owns(lease) || self.may_use_lease(lease),
             Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
             Operation::Changes(query) => self.cover(query.keys, Allow::Read),
             Operation::RevisionAt { .. } => true,
@@ -279,8 +279,13 @@ impl Rights<'_> {
         lease == LeaseId::NONE || entries.all(|entry| self.cover(Keys::One(&entry.key), wanted))
     }
 
+    fn owns(&self, lease: LeaseId) -> bool {
+        self.state.leases.get(&lease).is_some_and(|lease| lease.owner == Some(self.user.id))
+    }
+
     fn may_use_lease(&self, lease: LeaseId) -> bool {
         let owner = self.state.leases.get(&lease).and_then(|lease| lease.owner);
-        owner.is_none_or(|owner| owner == self.user.id) && self.cover_keys_of(lease, Allow::Write)
+        let has_keys = || self.state.entries.attached_to(lease).next().is_some();
+        (owner.is_none() || self.owns(lease) || has_keys()) && self.cover_keys_of(lease, Allow::Write)
     }
 }

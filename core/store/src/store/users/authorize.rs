@@ -144,12 +144,12 @@ impl<'s> Check<'s> {
                     && self.allows_all(otherwise)
             }
             Operation::Refresh { leases } => {
-                leases.into_iter().all(|lease| lease.is_some_and(|it| self.may_use_lease(it)))
+                leases.into_iter().all(|lease| lease.is_some_and(|it| self.owns(it) || self.may_use_lease(it)))
             }
             Operation::Sizes(query) => self.may_read(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
             Operation::PlanUndo(query) => self.may_read(query.keys),
             Operation::DescribeLeases(query) => self.may_read(query.locks.unwrap_or(Keys::ALL)),
-            Operation::Revoke { lease } => self.may_use_lease(lease),
+            Operation::Revoke { lease } => self.owns(lease) || self.may_use_lease(lease),
             Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.may_read(key)),
             Operation::Leases { from: _ } => self.may_read(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
@@ -211,12 +211,16 @@ impl<'s> Check<'s> {
         self.merged.get().map_or_else(|| self.roles.iter().copied().find_map(search), search)
     }
 
-    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, the user needs write
-    /// permission on all keys of the lease, so nobody keeps a lock after losing the right to write its key. A lease
-    /// that does not exist passes this check. The execution of the operation then reports that the lease is missing.
+    fn owns(&self, lease: LeaseId) -> bool {
+        self.store.users.owners.get(&lease.0) == Some(&self.user.id)
+    }
+
+    /// As in etcd, a user who may write all keys of a lease may refresh it, revoke it and attach a key. For an empty
+    /// lease that would be everybody, so only its owner may. A lease that does not exist passes this check. The
+    /// execution of the operation then reports that the lease is missing.
     fn may_use_lease(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
-            Some(owner) if *owner != self.user.id => false,
+            Some(owner) if self.store.leases.first_key_from(lease, b"").is_none() => *owner == self.user.id,
             None if !self.store.leases.exists(lease) => true,
             _ => !self.checked_leases.insert(lease) || self.may_write_keys_of(lease),
         }

@@ -174,7 +174,7 @@ fn built_in_roles_give_their_right_and_no_keys() {
 }
 
 #[test]
-fn a_lease_belongs_to_its_user() {
+fn a_lease_serves_its_owner_and_whoever_may_write_all_its_keys() {
     let mut it = Harness::new();
     ["ada", "bob"].into_iter().for_each(|role| it.permit(role, b"a", b"", Allow::ReadWrite));
     let ids = encode_list(&[LEASE]);
@@ -184,10 +184,12 @@ fn a_lease_belongs_to_its_user() {
         Operation::Revoke { lease: LEASE },
     ];
     let verdicts = |it: &Harness, name| uses.map(|operation| it.clone().may(name, operation));
-    assert!(it.may("ada", GRANT) && it.may("ada", uses[0]));
+    assert!(it.may("ada", GRANT));
     assert_eq!(["ada", "bob", "root"].map(|name| verdicts(&it, name)), [[true; 3], [false; 3], [true; 3]]);
+    assert!(it.may("ada", uses[0]));
+    assert_eq!(["ada", "bob"].map(|name| verdicts(&it, name)), [[true; 3]; 2]);
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
-    assert_eq!(verdicts(&it, "ada"), [false; 3], "even the owner must be allowed to write all keys of the lease");
+    assert_eq!(["ada", "bob"].map(|name| verdicts(&it, name)), [[false, true, true], [false; 3]]);
     assert!(!it.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
 
     it.manage(AuthRequest::Disable).unwrap();

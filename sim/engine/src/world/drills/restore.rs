@@ -18,12 +18,12 @@ use crate::{
     world::users::{ROLES, TENANTS, certified},
 };
 use iosdb_core::{
-    ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span,
+    ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span, Time,
     audit::{self, AuditResult, Inconsistency},
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::Action,
-    service::{Machine, Restorer, Service, StampFilter},
+    service::{ApplyContext, Machine, Restorer, Service, StampFilter},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch,
@@ -146,6 +146,10 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
 
 /// One pair of flags per lease, in order. The flags say which of the two users in `TENANTS` may use that lease.
 pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
+    // Only the verdict on an empty lease shows its owner.
+    let (mut store, delete) = (store.clone(), Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false });
+    let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+    store.apply(&at, &encode(&[delete]), &mut Vec::new());
     let may_use = |lease, client| {
         let request = encode(&[Operation::Revoke { lease }]);
         store.authorize(certified(client).borrowed(), Action::Request(&request)).is_ok()
