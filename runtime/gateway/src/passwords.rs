@@ -6,6 +6,9 @@
 //! A password that was verified recently needs no job. But a login with that password still waits in the queue if the
 //! same address has just tried another password for the same user. Without that wait, a fast answer would confirm a
 //! correct guess, and an attacker could guess without a rate limit.
+//!
+//! A wrong password that its address repeats is no new guess, and is refused at once. So programs with an old password
+//! do not delay those with the new one.
 
 use crate::{
     error::{self, Error},
@@ -30,6 +33,8 @@ const WAITING_MAX: usize = 4096;
 const WAITING_OF_ADDRESS_MAX: usize = 512;
 /// Capacity of the cache of verified passwords.
 const VERIFIED_MAX: usize = 4096;
+/// Capacity of the cache of wrong passwords.
+const WRONG_MAX: usize = 4096;
 /// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per turn), so the
 /// next user name gets its turn after each job.
 const JOB_WEIGHT: usize = 4 << 10;
@@ -60,11 +65,19 @@ pub struct PasswordResult {
 type Fingerprint = [u8; 32];
 type Address = Option<IpAddr>;
 
+impl PasswordJob {
+    /// Identifies a verification in the caches. A new password of the user has another hash, so no old entry matches.
+    pub(crate) fn fingerprint(&self, user: Tenant) -> Option<Fingerprint> {
+        let Self::Verify { password, hash } = self else { return None };
+        let digest = Sha256::new_with_prefix(Sha256::digest(hash.as_deref().unwrap_or_default()));
+        Some(digest.chain_update(user.0.to_le_bytes()).chain_update(password).finalize().into())
+    }
+}
+
 struct Waiting {
     request: RequestId,
     user: Tenant,
     job: PasswordJob,
-    /// Identifies the pair of password and hash in the cache of verified passwords.
     fingerprint: Option<Fingerprint>,
     deadline: Time,
 }
@@ -89,6 +102,11 @@ pub(crate) struct Passwords {
     /// The completed requests, each with the hash of its password, or `None` if the password is wrong.
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
     verified: BTreeSet<Fingerprint>,
+    /// Wrong passwords, each with its number of failed logins. An entry is for one address, so that no other address
+    /// can find a user's old password by the speed of the refusal.
+    wrong: BTreeMap<(Address, Fingerprint), u64>,
+    /// The keys of `wrong`, oldest first.
+    wrong_order: VecDeque<(Address, Fingerprint)>,
     /// The seed for tokens. Every job mixes in entropy, so the seed is random before the first token is issued.
     secret: [u8; 32],
     pub deadline: Option<Time>,
@@ -96,10 +114,12 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub fn submit(&mut self, now: Time, request: RequestId, (address, user): (Address, Tenant), job: PasswordJob) {
-        let mut fingerprint = None;
-        if let PasswordJob::Verify { password, hash: Some(hash) } = &job {
-            let digest = Sha256::new_with_prefix(Sha256::digest(hash)).chain_update(password).finalize();
-            if !self.verified.contains::<Fingerprint>(fingerprint.insert(digest.into())) {
+        let fingerprint = job.fingerprint(user);
+        if fingerprint.is_some_and(|it| self.wrong.contains_key(&(address, it))) {
+            return self.done.push_back((request, Ok(None)));
+        }
+        if let PasswordJob::Verify { hash: Some(hash), .. } = &job {
+            if !fingerprint.is_some_and(|it| self.verified.contains(&it)) {
                 self.queues.entry(address).or_default().guessed_users.insert(user);
             } else if !self.queues.get(&address).is_some_and(|queue| queue.guessed_users.contains(&user)) {
                 return self.done.push_back((request, Ok(Some(hash.clone()))));
@@ -124,6 +144,7 @@ impl Passwords {
             let queue = self.queues.entry(self.current).or_default();
             if hash.is_none() {
                 queue.paused_until = now + FAILURE_PAUSE;
+                fingerprint.into_iter().for_each(|fingerprint| self.remember_wrong(fingerprint));
             } else if let Some(fingerprint) = fingerprint {
                 if self.verified.len() == VERIFIED_MAX {
                     self.verified.pop_first();
@@ -134,6 +155,27 @@ impl Passwords {
         }
         self.done.push_back((request, result.map(|result| result.hash).ok_or(OVERLOADED)));
         self.advance(now);
+    }
+
+    /// Caches the wrong password of the job that has just ended, and refuses its waiting repetitions.
+    fn remember_wrong(&mut self, fingerprint: Fingerprint) {
+        self.wrong.insert((self.current, fingerprint), 0);
+        self.wrong_order.push_back((self.current, fingerprint));
+        if let Some(oldest) = self.wrong_order.pop_front_if(|_| self.wrong.len() > WRONG_MAX) {
+            self.wrong.remove(&oldest);
+        }
+        self.queues.entry(self.current).or_default().jobs.retain(|waiting| {
+            let is_same = waiting.fingerprint == Some(fingerprint);
+            self.done.extend(is_same.then_some((waiting.request, Ok(None))));
+            !is_same
+        });
+    }
+
+    /// Counts a failed login. Returns how many there have been with this password.
+    pub fn count_failure(&mut self, address: Address, fingerprint: Fingerprint) -> u64 {
+        let Some(count) = self.wrong.get_mut(&(address, fingerprint)) else { return 1 };
+        *count += 1;
+        *count
     }
 
     /// Completes the waiting jobs that have timed out or whose password is now in the cache, and starts the next job.
@@ -202,7 +244,7 @@ mod tests {
     #[test]
     fn a_first_login_waits_for_only_one_guess_when_its_address_has_queued_many_for_another_user() {
         let passwords = &mut Passwords::default();
-        (0..1000).for_each(|id| submit(passwords, id, 1, "wrong"));
+        (0..1000).for_each(|id| submit(passwords, id, 1, &id.to_string()));
         run(passwords, Time::ZERO);
         submit_as(passwords, 2000, (1, "ada"), "right");
         assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE).1, [1]);
@@ -228,11 +270,32 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_wrong_password_is_hashed_once_for_each_address_and_stored_hash() {
+        let passwords = &mut Passwords::default();
+        (0..40).for_each(|id| submit(passwords, id, 1, "old"));
+        let (jobs, refused) = run(passwords, Time::ZERO);
+        assert_eq!((jobs, refused.len()), (1, 40));
+        (40..).zip(["right", "old"]).for_each(|(id, password)| submit(passwords, id, 1, password));
+        assert_eq!(run(passwords, Time::ZERO), (0, vec![41]));
+        submit(passwords, 42, 2, "old");
+        let job = PasswordJob::Verify { password: "old".into(), hash: Some("another hash".into()) };
+        passwords.submit(Time::ZERO, RequestId(43), (Some([10, 0, 0, 1].into()), Tenant::of_user("root")), job);
+        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE), (3, vec![42, 40, 43]));
+    }
+
+    #[test]
+    fn the_cache_of_wrong_passwords_is_bounded() {
+        let passwords = &mut Passwords::default();
+        (0..WRONG_MAX + 9).for_each(|guess| passwords.remember_wrong(Sha256::digest(guess.to_le_bytes()).into()));
+        assert_eq!([passwords.wrong.len(), passwords.wrong_order.len()], [WRONG_MAX; 2]);
+    }
+
+    #[test]
     fn a_flood_of_guesses_delays_only_its_own_address() {
         let passwords = &mut Passwords::default();
         submit(passwords, 0, 1, "wrong");
         submit(passwords, 1, 1, "right");
-        (2..10_000).for_each(|id| submit(passwords, id, 1, "wrong"));
+        (2..10_000).for_each(|id| submit(passwords, id, 1, &id.to_string()));
         assert_eq!(passwords.done.drain(..).count(), 10_000 - 1 - WAITING_OF_ADDRESS_MAX);
         (20_000..20_003).for_each(|id| submit(passwords, id, 2, "right"));
         assert_eq!(run(passwords, Time::ZERO), (2, vec![0, 20_000, 20_001, 20_002]));

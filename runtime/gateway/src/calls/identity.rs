@@ -158,7 +158,7 @@ impl Call {
         if Caller::check_user(name).is_err() {
             return Ok(None);
         }
-        let mut last_tried_version = None;
+        let (mut last_tried_version, mut fingerprint) = (None, None);
         for is_linearizable in attempts {
             let (hash, version) = match self.read_as_member(AuthRequest::PasswordOf { name }, *is_linearizable).await? {
                 Ok(AuthReply::Password { hash, version }) => (hash, version),
@@ -168,13 +168,17 @@ impl Call {
             // If a second read finds the same password version, the password is not hashed again.
             let is_new_version = last_tried_version.replace(version) != Some(version);
             let job = PasswordJob::Verify { password: password.clone(), hash };
+            fingerprint = job.fingerprint(Tenant::of_user(name));
             if is_new_version && self.run_job(Tenant::of_user(name), job).await?.is_some() {
                 return Ok(Some(version));
             }
         }
-        if last_tried_version.is_some() {
+        let address = self.caller.borrowed().address().map(|address| address.ip());
+        let failures = fingerprint.map(|it| self.shared.borrow_mut().passwords.count_failure(address, it));
+        // Nothing slows down the repetitions of a wrong password, so they must not each get a line.
+        if let Some(failures) = failures.filter(|count| count.is_power_of_two()) {
             // Do not log the user name: people sometimes type their password in its place.
-            tracing::warn!(target: "audit", caller = %self.caller, "a login has failed");
+            tracing::warn!(target: "audit", caller = %self.caller, failures, "a login has failed");
         }
         Ok(None)
     }
