@@ -260,3 +260,19 @@ fn backup_role_may_follow_a_cluster_and_the_archive_includes_users_added_later()
     assert_success(&command_of(&restored, "bob", &["put", "a", "1"]).output().unwrap());
     archive.expect(&restored, "get a", 4, "permission denied");
 }
+
+fn audit_lines(cluster: &Cluster, parts: &[&str]) -> usize {
+    let is_match = |line: &&str| line.contains(r#""audit""#) && parts.iter().all(|part| line.contains(part));
+    cluster.log(0).lines().filter(is_match).count()
+}
+
+#[test]
+fn a_failed_login_names_only_an_account_that_exists() {
+    let (cluster, _) = protected(1);
+    for user in ["mistyped", "eve", "eve", "eve", "eve"] {
+        let login = format!(r#"{{"name": "{user}", "password": "wrong"}}"#);
+        assert_eq!(ask(cluster.etcd_address(0), "POST /v3/auth/authenticate", "", login.as_bytes()).0, 400);
+    }
+    eventually("the last failure is logged", || audit_lines(&cluster, &[r#""failures":4"#]) == 1);
+    assert_eq!([r#""user":"eve""#, "mistyped"].map(|part| audit_lines(&cluster, &[part])), [3, 0]);
+}

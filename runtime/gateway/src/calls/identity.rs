@@ -177,8 +177,9 @@ impl Call {
         let failures = fingerprint.map(|it| self.shared.borrow_mut().passwords.count_failure(address, it));
         // Nothing slows down the repetitions of a wrong password, so they must not each get a line.
         if let Some(failures) = failures.filter(|count| count.is_power_of_two()) {
-            // Do not log the user name: people sometimes type their password in its place.
-            tracing::warn!(target: "audit", caller = %self.caller, failures, "a login has failed");
+            // A name that no user has is not logged: people sometimes type their password in its place.
+            let user = (last_tried_version != Some(0)).then_some(name.as_str());
+            tracing::warn!(target: "audit", caller = %self.caller, user, failures, "a login has failed");
         }
         Ok(None)
     }
