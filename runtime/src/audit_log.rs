@@ -37,6 +37,9 @@ impl Pending {
 
 #[derive(Default)]
 pub(crate) struct AuditLog {
+    /// The end of the log when the member started. The previous process may have logged any change up to here. Which
+    /// ones is not recorded, so they are marked, and not left out.
+    recovered: Index,
     /// The rate limiter of each tenant. The key `None` holds the limiter that all further tenants share.
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_reset_at: Time,
@@ -46,6 +49,10 @@ pub(crate) struct AuditLog {
 }
 
 impl AuditLog {
+    pub(crate) fn new(recovered: Index) -> Self {
+        Self { recovered, ..Self::default() }
+    }
+
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
@@ -75,6 +82,9 @@ impl AuditLog {
     #[cold]
     fn log(&mut self, now: Time, note: &Note) {
         match note {
+            Note::Audit { index, caller, what } if *index <= self.recovered => {
+                tracing::info!(target: "audit", %caller, %what, %index, "replayed");
+            }
             Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
             Note::Denied { caller, denial, request } => {
                 if let Some(suppressed) = self.limiter_of(caller.borrowed().tenant()).record(now) {

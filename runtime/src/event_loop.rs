@@ -156,6 +156,7 @@ impl<S: Service> EventLoop<S> {
             is_disk_blocked: false,
         };
         let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview } = resources;
+        let audit_log = AuditLog::new(node.status().last);
         let meter = Meter::new(clock.now(), unix_ns());
         Self {
             node,
@@ -172,7 +173,7 @@ impl<S: Service> EventLoop<S> {
             host_info,
             monitor: Monitor::new(),
             overview,
-            audit_log: AuditLog::default(),
+            audit_log,
             meter,
             surveys: Surveys::new(unix_ns()),
             relays: relays::Relays::new(unix_ns()),

@@ -276,3 +276,13 @@ fn a_failed_login_names_only_an_account_that_exists() {
     eventually("the last failure is logged", || audit_lines(&cluster, &[r#""failures":4"#]) == 1);
     assert_eq!([r#""user":"eve""#, "mistyped"].map(|part| audit_lines(&cluster, &[part])), [3, 0]);
 }
+
+#[test]
+fn a_restart_logs_no_old_change_as_a_new_one() {
+    let (mut cluster, _) = protected(1);
+    cluster.kill(0);
+    cluster.launch(0, "", &[]);
+    as_root(&cluster, &["role", "add", "late"]);
+    eventually("the new change is logged", || audit_lines(&cluster, &["changed", "add role late"]) == 1);
+    assert_eq!(["changed", "replayed"].map(|message| audit_lines(&cluster, &[message, "add user eve"])), [1, 1]);
+}
