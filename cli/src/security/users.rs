@@ -40,7 +40,7 @@ pub enum UserCommand {
         /// The name, which is also the common name in the user's certificate
         name: String,
         /// Also add a role with the user's name, which may read and write the keys with this prefix
-        #[arg(long, value_name = "PREFIX")]
+        #[arg(long, value_name = "PREFIX", value_parser = granted_prefix)]
         prefix: Option<String>,
         /// Grant this role. The user root gets the role root anyway
         #[arg(long, value_name = "ROLE")]
@@ -186,13 +186,24 @@ pub struct UserAndRole {
 #[derive(Args, Clone, Debug)]
 pub struct KeysArguments {
     /// A single key, the start of a range, or a prefix
-    key: String,
+    #[arg(required_unless_present = "all")]
+    key: Option<String>,
     /// The end of a range that starts at KEY. The end itself is excluded
     #[arg(conflicts_with = "prefix")]
     end: Option<String>,
     /// All keys that begin with KEY
     #[arg(long)]
     prefix: bool,
+    /// All keys of the store
+    #[arg(long, conflicts_with_all = ["key", "prefix"])]
+    all: bool,
+}
+
+const EMPTY_PREFIX: &str = "an empty prefix matches every key; to grant that: ios role grant ROLE RIGHT --all";
+
+/// Refuses the empty prefix, which an unset variable of the shell gives.
+fn granted_prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err(EMPTY_PREFIX) } else { Ok(text.to_owned()) }
 }
 
 const ALLOWS: [(&str, Allow); 3] = [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
@@ -211,8 +222,8 @@ fn bounds_of_prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
 
 impl KeysArguments {
     fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
-        let (key, end) = (self.key.as_bytes(), self.end.as_deref().unwrap_or_default());
-        if self.prefix { bounds_of_prefix(key) } else { (key.to_vec(), end.into()) }
+        let (key, end) = (self.key.as_deref().unwrap_or_default().as_bytes(), self.end.as_deref().unwrap_or_default());
+        if self.prefix || self.all { bounds_of_prefix(key) } else { (key.to_vec(), end.into()) }
     }
 }
 
@@ -316,6 +327,9 @@ impl Session<'_> {
         match command {
             RoleCommand::Add(Name { name }) => self.change(AuthRequest::AddRole { name }),
             RoleCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteRole { name }),
+            RoleCommand::Grant { keys, .. } if keys.prefix && keys.key.as_deref() == Some("") => {
+                Err(CommandError::new(Exit::Usage, EMPTY_PREFIX))
+            }
             RoleCommand::Grant { role, allow, keys } => {
                 let (key, end) = &keys.bounds();
                 self.change(AuthRequest::GrantPermission { role: &role.name, key, end, allow: *allow })
@@ -432,7 +446,7 @@ fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
     let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
     let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());
     let keys = match (&key[..], &end[..]) {
-        (b"\0", b"\0") => "'' --prefix".to_owned(),
+        (b"\0", b"\0") => "--all".to_owned(),
         (_, b"") => first.clone(),
         _ if bounds_of_prefix(key).1 == *end => format!("{first} --prefix"),
         _ => format!("{first} {last}"),

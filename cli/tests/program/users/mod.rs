@@ -286,3 +286,17 @@ fn a_restart_logs_no_old_change_as_a_new_one() {
     eventually("the new change is logged", || audit_lines(&cluster, &["changed", "add role late"]) == 1);
     assert_eq!(["changed", "replayed"].map(|message| audit_lines(&cluster, &[message, "add user eve"])), [1, 1]);
 }
+
+#[test]
+fn an_empty_prefix_grants_nothing() {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["role", "add", "r"]);
+    for line in
+        [["user", "add", "app", "--no-password", "--prefix", ""], ["role", "grant", "r", "read", "--prefix", ""]]
+    {
+        let (code, text) = code_and_text(&mut cluster.command(&line));
+        assert!(code == 2 && text.contains("--all"), "{text}");
+    }
+    cluster.ios(&["role", "grant", "r", "read", "--all"]);
+    assert_eq!(cluster.ios(&["role", "show", "r"]), "read --all\n");
+}
