@@ -4,14 +4,16 @@ use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global, login::read_new_password},
-    process::output::line,
+    process::output::{line, notice},
 };
 use clap::{Args, Subcommand};
 use iosdb_client::Store;
 use iosdb_core::{Span, rights::UserLimits, units};
 use iosdb_store::{
-    Keys,
+    Keys, Operation, OperationReply,
     auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, Permission, Quota, ROOT, Subject},
+    encode_list,
+    locks::{LeaseCursor, LeaseQuery},
 };
 use serde_json::{Value, json};
 use std::num::NonZeroU32;
@@ -276,7 +278,7 @@ impl Session<'_> {
                     error
                 })
             }
-            UserCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteUser { name }),
+            UserCommand::Delete(Name { name }) => self.delete_user(name),
             UserCommand::Passwd(Name { name }) => {
                 self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(name)?) })
             }
@@ -298,6 +300,35 @@ impl Session<'_> {
             UserCommand::Limit(arguments) => self.set_limits(Subject::User, arguments),
             UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
         }
+    }
+
+    /// The user's leases stay, because other users may have taken them over.
+    fn delete_user(&mut self, name: &str) -> Result<Printed, CommandError> {
+        let done = self.change(AuthRequest::DeleteUser { name })?;
+        match self.count_leases(name) {
+            Ok(0) => {}
+            Ok(count) => notice(format_args!(
+                "the leases of {name} ({count}) keep their keys and locks until they end; \
+                 see `ios lock ls` and `ios lease revoke --help`"
+            )),
+            Err(error) => notice(format_args!("{name} may have left leases, which cannot be listed: {error}")),
+        }
+        Ok(done)
+    }
+
+    fn count_leases(&self, user: &str) -> Result<usize, CommandError> {
+        let page_at =
+            |from: LeaseCursor<'_>| encode_list(&[Operation::DescribeLeases(LeaseQuery { locks: None, from })]);
+        let (mut next, mut count) = (Some(page_at(LeaseCursor::default())), 0);
+        while let Some(request) = next {
+            let answer = self.store.send(request)?;
+            let Some(OperationReply::LeasePage(page)) = answer.outcomes()?.pop() else {
+                return Err(unexpected());
+            };
+            count += page.rows.items().filter(|row| row.granted.author.user() == Some(user)).count();
+            next = page.next.map(page_at);
+        }
+        Ok(count)
     }
 
     /// Fails if a role named `name` exists without a user of that name. `ios user add --prefix` creates a role with

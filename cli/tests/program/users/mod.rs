@@ -300,3 +300,13 @@ fn an_empty_prefix_grants_nothing() {
     cluster.ios(&["role", "grant", "r", "read", "--all"]);
     assert_eq!(cluster.ios(&["role", "show", "r"]), "read --all\n");
 }
+
+#[test]
+fn deleting_a_user_mentions_the_leases_that_remain() {
+    let (cluster, _) = protected(1);
+    for user in ["eve", "root"] {
+        assert_success(&command_of(&cluster, user, &["lease", "grant", "10m"]).output().unwrap());
+    }
+    let (code, text) = code_and_text(&mut command_of(&cluster, "root", &["user", "delete", "eve"]));
+    assert!(code == 0 && text.contains("the leases of eve (1)"), "{text}");
+}
