@@ -186,7 +186,7 @@ pub enum KvCommand {
     /// import compares both stores. If they match, the last line says that clients can switch to Ios. If not, the exit
     /// code is not 0.
     #[command(before_help = "Examples:\n  ios export > backup.jsonl; ios import backup.jsonl\n  \
-                             zcat sessions.jsonl.gz | ios import - --replace\n  \
+                             zcat sessions.jsonl.gz | ios import - --replace --prefix sessions/\n  \
                              ios import --etcd http://10.0.0.7:2379")]
     Import {
         /// File to read; standard input if it is - or left out
@@ -195,9 +195,15 @@ pub enum KvCommand {
         #[command(flatten)]
         etcd: Etcd,
         /// Delete the keys that the file or etcd does not have. If the file is an export of one prefix, only keys with
-        /// that prefix are deleted
+        /// that prefix are deleted. With a file, this needs --prefix or --all
         #[arg(long)]
         replace: bool,
+        /// Refuse a file that reaches beyond this prefix, and leave the store's revision alone
+        #[arg(long, conflicts_with = "address")]
+        prefix: Option<OsString>,
+        /// Let the file decide which keys --replace deletes, up to all keys of the store
+        #[arg(long, requires = "replace", conflicts_with_all = ["address", "prefix"])]
+        all: bool,
     },
     /// Take back the changes of a revision
     ///

@@ -12,13 +12,16 @@ use crate::{
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Revision, Span};
 use iosdb_store::{
-    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, encode, encode_list,
+    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part,
+    auth::AuthRequest,
+    encode,
     files::export::{self, FORMAT},
 };
 use serde::Deserialize;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
+    ffi::OsStr,
     fs::File,
     io::{self, BufRead, BufReader, IsTerminal, Read, Seek},
     path::Path,
@@ -163,8 +166,8 @@ struct Reader<'f> {
 }
 
 impl<'f> Reader<'f> {
-    /// Opens an export and reads its first line.
-    fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
+    /// Opens an export and reads its first line. The export's prefix must begin with `scope`.
+    fn open(mut file: &'f File, name: &Path, scope: &[u8]) -> Result<Self, CommandError> {
         let is_backup = file.rewind().is_ok() && iosdb_backup::is_backup(file);
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
         let header = ExportHeader { revision: Revision(0), prefix: Vec::new() };
@@ -182,6 +185,10 @@ impl<'f> Reader<'f> {
         }
         let prefix =
             decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
+        if !prefix.starts_with(scope) {
+            let why = format!("the export has the prefix \"{}\", which reaches beyond --prefix", prefix.escape_ascii());
+            return Err(reader.error_at_line(&why));
+        }
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
         encode(&[Operation::RaiseRevision { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
         reader.header = ExportHeader { revision, prefix };
@@ -292,14 +299,47 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 
 // ---- Import.
 
+/// The prefix of the keys that an import may change. The author of a file must not choose what another user deletes.
+pub fn scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<&[u8], CommandError> {
+    let why = match prefix {
+        Some(prefix) if prefix.is_empty() => "an empty prefix matches every key; leave it out",
+        None if replace && !all => "say which keys --replace may delete: add --prefix PREFIX, or --all",
+        _ => return Ok(prefix.unwrap_or_default().as_encoded_bytes()),
+    };
+    Err(CommandError::new(Exit::Usage, why))
+}
+
+/// Raises the store's revision to that of an export, so that no revision of the export is reused. All users share the
+/// revision, so an import that is confined to a prefix leaves it alone. Returns the store's revision.
+fn raise_revision(store: &Store, revision: Revision, scope: &[u8]) -> Result<Revision, CommandError> {
+    let current = store.send(AuthRequest::Status.to_bytes())?.revision;
+    if current >= revision {
+        return Ok(current);
+    }
+    if scope.is_empty() {
+        match store.execute(Operation::RaiseRevision { revision }).map_err(CommandError::from) {
+            Err(error) if error.is_denial() => {}
+            result => return Ok(result?.revision),
+        }
+    }
+    notice(format_args!("the revision is not raised to the export's {revision}: that needs root, and no --prefix"));
+    Ok(current)
+}
+
 /// Writes all keys of an export. With `replace`, also deletes all other keys under the export's prefix.
-pub fn import(store: &Store, global: &Global, path: Option<&Path>, replace: bool) -> Result<Exit, CommandError> {
+pub fn import(
+    store: &Store,
+    global: &Global,
+    path: Option<&Path>,
+    scope: &[u8],
+    replace: bool,
+) -> Result<Exit, CommandError> {
     if path.is_none() && io::stdin().is_terminal() {
         return Err(CommandError::new(Exit::Usage, "give a file, pipe an export into this command, or use --etcd"));
     }
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
-    let mut reader = Reader::open(&file, path).map_err(nothing_written)?;
+    let mut reader = Reader::open(&file, path, scope).map_err(nothing_written)?;
     let mut longest = 0;
     while let Some(ExportEntry { key, value, .. }) = reader.next().map_err(nothing_written)? {
         longest = longest.max(key.len()).max(value.len());
@@ -307,12 +347,15 @@ pub fn import(store: &Store, global: &Global, path: Option<&Path>, replace: bool
     if longest > ALWAYS_ACCEPTED_BYTES {
         // Probe the member's `max_request_bytes` before writing anything. The limit applies to keys as well as values,
         // so it is enough to read a key that is as long as the longest key or value in the file.
-        store.get(vec![0; longest]).map_err(|error| nothing_written(error.into()))?;
+        let mut key = reader.header.prefix.clone();
+        key.resize(longest, 0);
+        store.get(key).map_err(|error| nothing_written(error.into()))?;
     }
     let total = reader.keys;
 
-    let mut reader = Reader::open(&file, path)?;
-    let (revision, leases) = (Revision(0), BTreeMap::new());
+    let mut reader = Reader::open(&file, path, scope)?;
+    let revision = raise_revision(store, reader.header.revision, scope).map_err(nothing_written)?;
+    let leases = BTreeMap::new();
     let mut import = Import { store, written: 0, deleted: 0, has_lost_results: false, revision, leases };
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
@@ -359,8 +402,6 @@ struct Import<'c> {
 
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
-        // Raises the store's revision to that of the export, so that no revision of the export is reused.
-        self.send(&encode_list(&[Operation::RaiseRevision { revision: reader.header.revision }]))?;
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);

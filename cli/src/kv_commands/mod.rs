@@ -72,7 +72,9 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::import(store, global, url, etcd, *replace)
         }
-        KvCommand::Import { file, replace, .. } => dump::import(store, global, file.as_deref(), *replace),
+        KvCommand::Import { file, replace, prefix, all, .. } => {
+            dump::import(store, global, file.as_deref(), dump::scope(prefix.as_deref(), *replace, *all)?, *replace)
+        }
         KvCommand::Txn { text } => transactions::run(store, global, text),
         KvCommand::Lease(command) => leases::run(store, global, command),
         KvCommand::Count { prefix, prefix_argument, at } => match prefix.required(prefix_argument.as_ref())? {

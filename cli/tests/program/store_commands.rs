@@ -169,7 +169,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
     check(&new, &["import", export_path], "3001 keys written\n", 0);
     check(&new, &["count"], "4503\n", 0);
-    check(&new, &["import", export_path, "--replace"], "3001 keys written, 1502 deleted\n", 0);
+    check(&new, &["import", export_path, "--replace", "--all"], "3001 keys written, 1502 deleted\n", 0);
     let listed = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
     assert_eq!(listed(&new), listed(&old));
     assert_eq!(new.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
@@ -185,7 +185,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     // An export of one prefix is imported through a pipe. Keys outside the prefix are kept.
     let partial_export = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
-    let output = ios_with_stdin(&new, &["import", "--replace"], &partial_export);
+    let output = ios_with_stdin(&new, &["import", "--replace", "--prefix", "k"], &partial_export);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "10 keys written, 1 deleted\n");
     check(&new, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
 }

@@ -310,3 +310,26 @@ fn deleting_a_user_mentions_the_leases_that_remain() {
     let (code, text) = code_and_text(&mut command_of(&cluster, "root", &["user", "delete", "eve"]));
     assert!(code == 0 && text.contains("the leases of eve (1)"), "{text}");
 }
+
+#[test]
+fn a_user_imports_her_own_export_and_it_cannot_choose_what_root_deletes() {
+    let (cluster, _) = protected(1);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "a/"]);
+    as_root(&cluster, &["txn", &format!("put a/k {}; put secret 1", "v".repeat(2000))]);
+    let export = code_and_text(&mut command_of(&cluster, "ada", &["export", "a/"])).1;
+    let export = export.replace(r#""revision":"#, r#""revision":999"#);
+    let forged = export.replace(r#""prefix":"a/""#, r#""prefix":"""#);
+    let confined = ["import", "--replace", "--prefix", "a/"];
+    for (user, line, file, code) in [
+        ("ada", &confined[..1], &export, 0),
+        ("ada", &confined, &export, 0),
+        ("root", &confined, &export, 0),
+        ("root", &confined, &forged, 4),
+        ("root", &confined[..2], &forged, 2),
+    ] {
+        let output = with_input(&mut command_of(&cluster, user, line), file);
+        assert_eq!(output.status.code(), Some(code), "{user} {line:?}: {output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("not raised"), code == 0);
+    }
+    as_root(&cluster, &["get", "secret"]);
+}
