@@ -171,6 +171,11 @@ impl Launcher {
         let mut guard = Command::new(program::own_path()?);
         guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
         guard.envs(self.cluster_variables.iter().chain(environment).map(|(name, value)| (name, value)));
+        // The password is for `ios`, not for the command. `IOS_USER` may contain it too.
+        guard.env_remove("IOS_PASSWORD");
+        if let Some((user, _)) = env::var_os("IOS_USER").unwrap_or_default().to_string_lossy().split_once(':') {
+            guard.env("IOS_USER", user);
+        }
         // If the working directory was deleted and recreated, for example by a deployment, the new one is used.
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);

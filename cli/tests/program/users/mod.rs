@@ -333,3 +333,11 @@ fn a_user_imports_her_own_export_and_it_cannot_choose_what_root_deletes() {
     }
     as_root(&cluster, &["get", "secret"]);
 }
+
+#[test]
+fn a_command_under_a_lock_gets_no_password() {
+    let (cluster, _) = protected(1);
+    let mut lock = command_of(&cluster, "root", &["lock", "job"]);
+    let (_, text) = code_and_text(lock.args(["--", "env"]).env("IOS_USER", "root:marker-root"));
+    assert!(text.contains("IOS_USER=root\n") && !text.contains("marker-"));
+}
