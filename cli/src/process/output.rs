@@ -4,7 +4,8 @@
 //! a full disk does not stop a member.
 //!
 //! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
-//! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes.
+//! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes, except in tables and
+//! notices: those are for people, and reach a terminal through `head` or `grep`.
 
 pub use iosdb_operator::diagnosis::format_span;
 
@@ -24,13 +25,11 @@ use std::{
 const PADDED_CHARS_MAX: usize = 256;
 
 static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
-static STDERR_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 
-/// Turns on escaping for the streams that are terminals. Unit tests do not call it, so their output is the same in
+/// Turns on escaping if stdout is a terminal. Unit tests do not call it, so their output is the same in
 /// every environment.
 pub fn detect_terminals() {
     STDOUT_IS_TERMINAL.get_or_init(|| io::stdout().is_terminal());
-    STDERR_IS_TERMINAL.get_or_init(|| io::stderr().is_terminal());
 }
 
 /// Whether a character is a control character, a Unicode line or paragraph separator, or a text direction control.
@@ -56,25 +55,24 @@ fn escaped(bytes: &[u8], kept: &[char]) -> String {
     text
 }
 
-fn escaped_if<'b>(is_terminal: &OnceLock<bool>, bytes: &'b [u8], kept: &[char]) -> Cow<'b, [u8]> {
-    if is_terminal.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
+fn escaped_on_terminal<'b>(bytes: &'b [u8], kept: &[char]) -> Cow<'b, [u8]> {
+    if STDOUT_IS_TERMINAL.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
 }
 
 /// Formats a key or a value as a field of a line. On a terminal, line breaks are escaped too, so that the data cannot
 /// fake a line of output.
 pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
-    escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
+    escaped_on_terminal(bytes, &[])
 }
 
-/// A key or a value as a cell of a table. Line breaks are escaped even if stdout is not a terminal, so that the data
-/// cannot forge a row.
+/// A key or a value as a cell of a table. It is escaped even if stdout is not a terminal.
 pub fn cell(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&field(bytes)).replace('\n', "\\n")
+    escaped(bytes, &[])
 }
 
 /// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
 pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
-    write_stdout(&escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']))
+    write_stdout(&escaped_on_terminal(bytes, &['\n', '\t']))
 }
 
 /// The number of lines and columns of stdout, if it is a terminal. An unknown size counts as unlimited.
@@ -110,7 +108,7 @@ pub fn line(text: impl Display) -> Result<(), CommandError> {
 /// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
 pub fn notice(text: impl Display) {
     let line = format!("{text}\n");
-    let line = escaped_if(&STDERR_IS_TERMINAL, line.as_bytes(), &['\n', '\t']);
+    let line = escaped(line.as_bytes(), &['\n', '\t']).into_bytes();
     match nonblocking_output::stderr() {
         Some(stderr) => stderr.push(&line),
         None => drop(io::stderr().lock().write_all(&line)),
@@ -126,6 +124,7 @@ pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
 /// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
 /// that a table can be printed in several parts.
 pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|text| cell(text.as_bytes())).collect()).collect();
     for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
         if let width @ ..=PADDED_CHARS_MAX = cell.chars().count() {
             widths[column] = widths[column].max(width);
@@ -155,7 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_has_one_line() {
+    fn a_table_has_no_control_characters_even_in_a_pipe() {
+        assert_eq!(columns(&["KEY"], &[vec!["\x1b[2J\r".to_owned()]]), "KEY\n\\x1b[2J\\r\n");
         assert_eq!(cell(b"a\nb"), r"a\nb");
     }
 
