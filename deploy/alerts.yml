@@ -210,6 +210,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: [unsafe] lets a power loss destroy acknowledged writes"
           runbook: docs/operations/runbook.md#not-durable
+      - alert: IosRootOnLoopback
+        expr: ios_condition{name="root-on-loopback"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: every program on the member's machine is root"
+          runbook: docs/operations/runbook.md#root-on-loopback
       - alert: IosListensOnLoopback
         expr: ios_condition{name="listens-on-loopback"} == 1
         for: 5m

@@ -393,6 +393,7 @@ impl<S: Service> EventLoop<S> {
             client_memory: memory,
             refusals: self.monitor.recent_refusals(refusals),
             certificate,
+            root_on_loopback: self.clients.root_on_loopback,
             ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
         Report { host, ..report }

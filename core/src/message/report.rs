@@ -263,12 +263,14 @@ pub struct Host {
     pub certificate: Option<Certificate>,
     /// The time of day in the replicated state, if that time is far ahead of this machine's clock.
     pub future_time: Option<UnixTime>,
+    /// Whether programs on the member's machine are `root` without a login.
+    pub root_on_loopback: bool,
 }
 
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
     10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
-    18 future_time,
+    18 future_time, 19 root_on_loopback,
 });
 
 /// How many times a member has refused clients because it had reached one of its limits.

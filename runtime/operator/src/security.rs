@@ -54,10 +54,19 @@ pub fn check_members(file: &ClusterFile, polled: &[PolledMember], anonymous_tls:
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let checks = port_checks(member, anonymous_tls).into_iter().chain(files);
+        let checks = port_checks(member, anonymous_tls).into_iter().chain([login_check(polled)]).chain(files);
         all.extend(checks.map(|check| (member.id, check)));
     }
     all
+}
+
+fn login_check(member: Option<&PolledMember>) -> Check {
+    let why = "every program on its machine is root; restart it without --root-on-loopback";
+    let verdict = match member.and_then(|member| member.answer.as_ref().ok()) {
+        Some(report) => Verdict::fail_if(report.host.root_on_loopback, why.to_owned()),
+        None => Verdict::Unknown("the member gives no report; see `ios doctor`".to_owned()),
+    };
+    ("-", "local programs need a login", verdict)
 }
 
 /// The data directory of a member, if it runs on this machine.

@@ -88,7 +88,7 @@ pub(crate) struct Clients {
     gateway: Gateway,
     router: Router,
     pub(crate) password_worker: PasswordWorker,
-    root_on_loopback: bool,
+    pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.

@@ -88,6 +88,7 @@ conditions! {
     OVERLOADED = warning("overloaded", overloaded);
     CLIENT_MEMORY = warning("client-memory", client_memory);
     NOT_DURABLE = warning("not-durable", not_durable);
+    ROOT_ON_LOOPBACK = warning("root-on-loopback", root_on_loopback);
     DISK_SLOW = warning("disk-slow", disk_slow);
     DISK_NEARLY_FULL = warning("disk-nearly-full", disk_nearly_full);
     MEMORY_NEARLY_FULL = warning("memory-nearly-full", memory_nearly_full);
@@ -150,6 +151,10 @@ fn out_of_resources(report: &Report) -> Option<String> {
 
 fn not_durable(report: &Report) -> Option<String> {
     describe_if(!report.host.durable, "a power loss destroys writes that it has acknowledged")
+}
+
+fn root_on_loopback(report: &Report) -> Option<String> {
+    describe_if(report.host.root_on_loopback, "with --root-on-loopback, every program on its machine is root")
 }
 
 fn disk_slow(report: &Report) -> Option<String> {

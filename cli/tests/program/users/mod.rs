@@ -168,6 +168,10 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
     eventually("the member is back", || cluster.status(follower).is_some_and(|status| status.leader.is_some()));
     assert_eq!(passwd(&cluster), Some(0));
     assert_eq!(cluster.ios(&["auth", "status", "--user", "root:new"]), "authentication is on\n");
+    for line in [&["doctor"][..], &["doctor", "--security"]] {
+        let (_, text) = code_and_text(cluster.command(line).args(["--user", "root:new"]));
+        assert!(text.contains("--root-on-loopback"), "{text}");
+    }
 }
 
 #[test]

@@ -60,6 +60,10 @@ pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
     format!("stop other processes on its machine, or raise the member's resource limits: {RECOVERS}").into()
 }
 
+pub(super) fn root_on_loopback(subject: &Subject<'_>) -> Advice {
+    restart(subject.member).preceded_by("remove --root-on-loopback from the command that starts it")
+}
+
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
     let first_step = format!(
         "if [unsafe] in {} has `forget`, leave the member running and set up a new cluster; otherwise remove \
