@@ -26,6 +26,9 @@ use bytes::Bytes;
 /// The maximum size of an *urgent* write. Such a write, for example a refresh of leases, has priority under overload. A
 /// larger write counts as an ordinary one. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
+/// The read of an unknown user waits for the state that answers it, which may know the user. A read of more bytes than
+/// this is denied at once, and is neither parsed nor kept.
+const STRANGER_READ_BYTES_MAX: usize = 1 << 10;
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
 pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
@@ -48,7 +51,7 @@ impl<S: Service> Node<S> {
         let result = match body {
             Body::Login(_) => Err(Refusal::Invalid("a login must be the first request of its connection".to_string())),
             Body::Write { session, sequence, acked, timeout, payload } => {
-                let is_urgent = self.machine.service().is_urgent(&payload) && payload.len() <= URGENT_BYTES_MAX;
+                let is_urgent = payload.len() <= URGENT_BYTES_MAX && self.machine.service().is_urgent(&payload);
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
@@ -274,6 +277,12 @@ impl<S: Service> Node<S> {
         // old cluster's revision and lease ids.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
+        }
+        if read.payload.len() > STRANGER_READ_BYTES_MAX
+            && let Err(denial) = self.machine.service().identify(read.caller.borrowed())
+        {
+            let summary = self.machine.service().summarize(Action::Request(&read.payload));
+            return Err(report_denial(out, &read.caller, denial, &summary));
         }
         self.machine.check(Access::Read, &read.payload)?;
         if mode == ReadMode::Leader && self.refers_clients() {

@@ -334,3 +334,10 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
         world.cluster.finish_turn(id);
     }
 }
+
+#[test]
+fn the_long_read_of_an_unknown_user_is_denied_unparsed() {
+    let (mut world, read) = (World::new(), Body::Read { mode: ReadMode::Leader, payload: vec![0xff; 2000].into() });
+    assert_eq!(world.ask(N0, "eve", read.clone()), Err(Refusal::Denied(Denial::Forbidden)));
+    assert!(matches!(world.ask(N0, "ada", read), Err(Refusal::Invalid(_))));
+}

@@ -20,7 +20,8 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
         Action::Use(right) => return Some(format!("a call that needs the right {right:?}")),
     };
     let is_flag = |it: &_| matches!(it, Some(Operation::AllowRewrites | Operation::AllowLarge));
-    let operation = List::new(request).into_iter().find(|it| !is_flag(it))??;
+    // There are two flags. A longer search would let a stranger choose the cost of a refusal.
+    let operation = List::new(request).into_iter().take(3).find(|it| !is_flag(it))??;
     let detailed = match operation {
         Operation::Auth(AuthRequest::Check(right)) => summarize(Action::Use(right)),
         Operation::Auth(change) if request.len() <= SHOWN_LENGTH => {
