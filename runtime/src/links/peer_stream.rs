@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// Maximum number of bytes queued for the socket. At most one send window of these bytes is bulk data.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
+/// A connection that has sent more bytes than this without completing a Hello is closed.
+const HELLO_BYTES_MAX: usize = 4 << 10;
 
 /// An event for the node.
 pub(super) enum LinkEvent {
@@ -24,6 +26,7 @@ pub(super) struct PeerStream {
     pub(super) pipe: Pipe,
     /// How many bytes the last [`PeerStream::read`] has read.
     pub(super) last_read_bytes: usize,
+    bytes_before_hello: usize,
     reader: LinkReader,
     /// The queued bulk frames, each as a list of chunks.
     outbox: Outbox<Arc<[Bytes]>>,
@@ -31,7 +34,13 @@ pub(super) struct PeerStream {
 
 impl PeerStream {
     pub(super) fn new(pipe: Pipe, options: &Options) -> Self {
-        Self { pipe, last_read_bytes: 0, reader: LinkReader::default(), outbox: Outbox::new(options) }
+        Self {
+            pipe,
+            last_read_bytes: 0,
+            bytes_before_hello: 0,
+            reader: LinkReader::default(),
+            outbox: Outbox::new(options),
+        }
     }
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
@@ -90,14 +99,16 @@ impl PeerStream {
         buffer: &mut ReadBuffer,
         events: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
-        let Self { pipe, reader, outbox, .. } = self;
+        let Self { pipe, reader, outbox, bytes_before_hello, .. } = self;
         let (mut acks_owed, mut transfer_reported) = (0, false);
         let mut budget = usize::MAX;
-        let read = pipe.read_with_budget(&mut budget, &mut buffer.scratch, |mut bytes| {
+        let scratch = if is_identified { &mut buffer.scratch[..] } else { &mut buffer.scratch[..HELLO_BYTES_MAX] };
+        let read = pipe.read_with_budget(&mut budget, scratch, |mut bytes| {
+            let length = bytes.len();
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {
-                        is_identified = true;
+                        is_identified |= matches!(message, PeerMessage::Hello(_));
                         events.push(LinkEvent::Message(message));
                         false
                     }
@@ -114,6 +125,11 @@ impl PeerStream {
                 if is_transferring && !std::mem::replace(&mut transfer_reported, true) {
                     events.push(LinkEvent::Transferring);
                 }
+            }
+            *bytes_before_hello += if is_identified { 0 } else { length };
+            if *bytes_before_hello > HELLO_BYTES_MAX {
+                let (limit, actual) = (HELLO_BYTES_MAX as u64, *bytes_before_hello as u64);
+                return Err(StreamError::Frame(FrameError::TooLarge { limit, actual }));
             }
             Ok(())
         });

@@ -54,6 +54,8 @@ use std::{
 /// Maximum number of accepted connections without a Hello. When another arrives, the host with the most such
 /// connections loses its oldest one. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
+/// How many of those are read in one loop iteration. Each read may cost a signature of TLS.
+const UNIDENTIFIED_PER_TURN: usize = 16;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
@@ -316,9 +318,17 @@ impl Peers {
         }
         self.dial_resolved(now, registry);
         let mut ready = std::mem::take(&mut self.ready);
-        for number in ready.drain(..) {
-            self.advance(now, number, read_buffer, inputs);
-        }
+        let mut unidentified = 0;
+        ready.retain(|number| {
+            if let Some(Socket { state: LinkState::Unidentified { .. }, .. }) = self.sockets.get(*number) {
+                unidentified += 1;
+                if unidentified > UNIDENTIFIED_PER_TURN {
+                    return true;
+                }
+            }
+            self.advance(now, *number, read_buffer, inputs);
+            false
+        });
         ready.append(&mut self.ready);
         self.ready = ready;
     }
