@@ -31,6 +31,8 @@ pub const PASSWORD_BYTES_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 /// Limit on the waiting jobs of one client address.
 const WAITING_OF_ADDRESS_MAX: usize = 512;
+/// Maximum number of addresses with a queue of their own, because each login visits all queues. The others share one.
+const QUEUES_MAX: usize = 1024;
 /// Capacity of the cache of verified passwords.
 const VERIFIED_MAX: usize = 4096;
 /// Capacity of the cache of wrong passwords.
@@ -114,7 +116,7 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub fn submit(&mut self, now: Time, request: RequestId, (address, user): (Address, Tenant), job: PasswordJob) {
-        let fingerprint = job.fingerprint(user);
+        let (address, fingerprint) = (self.queue_of(address), job.fingerprint(user));
         if fingerprint.is_some_and(|it| self.wrong.contains_key(&(address, it))) {
             return self.done.push_back((request, Ok(None)));
         }
@@ -134,6 +136,10 @@ impl Passwords {
         }
         jobs.push_back(user, JOB_WEIGHT, Waiting { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT });
         self.advance(now);
+    }
+
+    fn queue_of(&self, address: Address) -> Address {
+        address.filter(|_| self.queues.len() < QUEUES_MAX || self.queues.contains_key(&address))
     }
 
     /// Ends the running job. `None` means that the driver could not run it.
@@ -173,7 +179,7 @@ impl Passwords {
 
     /// Counts a failed login. Returns how many there have been with this password.
     pub fn count_failure(&mut self, address: Address, fingerprint: Fingerprint) -> u64 {
-        let Some(count) = self.wrong.get_mut(&(address, fingerprint)) else { return 1 };
+        let Some(count) = self.wrong.get_mut(&(self.queue_of(address), fingerprint)) else { return 1 };
         *count += 1;
         *count
     }
@@ -288,6 +294,16 @@ mod tests {
         let passwords = &mut Passwords::default();
         (0..WRONG_MAX + 9).for_each(|guess| passwords.remember_wrong(Sha256::digest(guess.to_le_bytes()).into()));
         assert_eq!([passwords.wrong.len(), passwords.wrong_order.len()], [WRONG_MAX; 2]);
+    }
+
+    #[test]
+    fn the_number_of_queues_is_bounded() {
+        let passwords = &mut Passwords::default();
+        for host in 0..QUEUES_MAX as u32 + 9 {
+            let job = PasswordJob::Verify { password: "wrong".into(), hash: None };
+            passwords.submit(Time::ZERO, RequestId(host.into()), (Some(host.to_be_bytes().into()), Tenant(1)), job);
+        }
+        assert_eq!(passwords.queues.len(), QUEUES_MAX + 1);
     }
 
     #[test]
