@@ -31,6 +31,12 @@ pub(super) enum Route {
 
 const OPENAPI: &str = include_str!("../../openapi.json");
 
+/// The longest path of a command that is parsed for a caller without a login, so that the audit log can name its key.
+const STRANGER_PATH_BYTES_MAX: usize = 256;
+/// The limits for the query of a page. Anyone may ask for health, and each check searches the query.
+const QUERY_BYTES_MAX: usize = 1024;
+const PARAMETERS_MAX: usize = 16;
+
 const PATHS_HELP: &str = "the paths are /ui/, /openapi.json, /overview, \
                          /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
@@ -58,13 +64,19 @@ pub(super) fn route(
         let check_browser =
             |access| browsers::check(request, allowed_hosts, access).map_err(|why| Response::text(403, why));
         // Refusals come before the parser, whose work grows with the body.
+        let is_long = !request.body().is_empty() || path.len() > STRANGER_PATH_BYTES_MAX;
         let command = check_scope(scope).and_then(|()| check_browser(Access::Read)).and_then(|()| match is_key {
+            _ if lacks_login && is_long => Ok(command::UNAUTHENTICATED),
             true => keys::read(request),
-            false if lacks_login && !request.body().is_empty() => Ok(command::UNAUTHENTICATED),
             false => command::read(request),
         });
         let checked = command.and_then(|command| check_browser(command.access).map(|()| command));
         return checked.map_or_else(Route::Respond, Route::Execute);
+    }
+    let query = request.uri().query().unwrap_or_default();
+    if query.len() > QUERY_BYTES_MAX || query.split('&').nth(PARAMETERS_MAX).is_some() {
+        let why = format!("a query may have at most {QUERY_BYTES_MAX} bytes and {PARAMETERS_MAX} parameters");
+        return Route::Respond(Response::text(414, why));
     }
     let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));
     let page = parent.unwrap_or(path);

@@ -107,9 +107,16 @@ impl Router {
     /// Answers the waiting requests for pages: health, readiness, metrics and the overview.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics) {
         let calls = self.metrics.sum();
+        // The long pages do not depend on the query, so any number of requests costs one rendering.
+        let (mut metrics, mut overview) = (None, None);
         for (id, uri) in self.pending_pages.drain(..) {
-            let page = pages::render(&uri, diagnostics, &calls, self.metrics.registry());
-            gateway.respond_to(id, page.into_http());
+            let render = || pages::render(&uri, diagnostics, &calls, self.metrics.registry()).into_http();
+            let page = match uri.path() {
+                "/metrics" => metrics.get_or_insert_with(render).clone(),
+                "/overview" => overview.get_or_insert_with(render).clone(),
+                _ => render(),
+            };
+            gateway.respond_to(id, page);
         }
     }
 

@@ -292,3 +292,11 @@ fn metrics_show_the_status_of_the_node() {
         assert_eq!(samples.get(name), Some(&value), "{name}");
     }
 }
+
+#[test]
+fn a_probe_with_a_long_query_is_refused() {
+    let mut fixture = Fixture::new(8);
+    for query in ["&".repeat(16), "a".repeat(1025)] {
+        assert_eq!(fixture.get(&format!("/readyz?{query}")).0, 414);
+    }
+}
