@@ -8,7 +8,9 @@ use crate::{
     calls::credentials_of,
     error::{self, Code, Error},
     json::{self, Encoder, Method},
+    limits::STRANGER_BYTES_MAX,
     refusals::Limit,
+    services,
     transport::{Event, ReplyPart},
 };
 use bytes::Bytes;
@@ -192,7 +194,7 @@ impl Exchange {
 }
 
 /// The method and the messages of a request to the JSON gateway. The messages are `None` if the body has more than
-/// [`SIMPLE_ELEMENTS_MAX`] elements: the call then decodes the body itself.
+/// [`SIMPLE_ELEMENTS_MAX`] elements or [`STRANGER_BYTES_MAX`] bytes: the call then decodes the body itself.
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,
@@ -206,7 +208,11 @@ fn decode(
     }
     let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
     browsers::check(request, allowed_hosts, Access::Write).map_err(refuse)?;
-    if json::count_elements(request.body()) > SIMPLE_ELEMENTS_MAX {
+    let is_long = request.body().len() > STRANGER_BYTES_MAX;
+    if is_long && services::is_public(&method.path) {
+        return Err(refusal(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
+    }
+    if is_long || json::count_elements(request.body()) > SIMPLE_ELEMENTS_MAX {
         return Ok((method, None));
     }
     let messages = method.decode(request.body()).map_err(|why| refusal(why.code.http_status(), &why))?;

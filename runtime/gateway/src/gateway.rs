@@ -563,6 +563,12 @@ impl Gateway {
         }
     }
 
+    fn allow_decompression(&mut self, StreamId { connection, number }: StreamId, is_allowed: bool) {
+        if self.protocol_mut(connection).is_some_and(|protocol| protocol.allow_decompression(number, is_allowed)) {
+            self.active_connections.insert(connection);
+        }
+    }
+
     /// Ends all calls, and asks the clients to reconnect elsewhere.
     pub fn stop(&mut self, now: Time) {
         self.calls.stop();
@@ -705,6 +711,7 @@ impl Gateway {
             let admit = async move |mut call: Call| {
                 if needs_auth_check {
                     call.admit(credentials, need).await?;
+                    call.report_caller(call.caller().clone());
                 }
                 if let Some(method) = undecoded_json {
                     call.decode_json(method).await?;
@@ -716,6 +723,9 @@ impl Gateway {
             let call = self.calls.start(client, needs_leader, |call| {
                 if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) }
             });
+            if needs_auth_check {
+                self.allow_decompression(stream, false);
+            }
             self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
             *self.in_flight_counts.entry(stream.connection).or_default() += 1;
@@ -775,8 +785,9 @@ impl Gateway {
                 CallOutput::Identified(call, caller) => {
                     if let Some(waiting) = self.unverified.remove(&call) {
                         self.finish_identification(waiting, Ok(caller));
-                    } else if let Some((stream, _)) = self.stream_by_call.get(&call) {
+                    } else if let Some((stream, _)) = self.stream_by_call.get(&call).copied() {
                         self.record_login(stream.connection, caller);
+                        self.allow_decompression(stream, true);
                     }
                 }
                 CallOutput::CheckReadiness(check) => {

@@ -11,6 +11,10 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 /// that for its own state.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
+/// The most bytes of a request that are decoded or decompressed before its caller is known. The longest password fits,
+/// even if JSON escapes each of its bytes.
+pub(crate) const STRANGER_BYTES_MAX: usize = 8 << 10;
+
 /// Limits for all clients together, and for each of their streams. When the limit of calls or of sessions is reached,
 /// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_room).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

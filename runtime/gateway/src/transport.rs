@@ -165,6 +165,11 @@ pub(crate) trait Protocol {
         false
     }
 
+    /// Suspends or resumes the decompression of a call's messages. Returns whether one can be decompressed now.
+    fn allow_decompression(&mut self, _stream: u32, _is_allowed: bool) -> bool {
+        false
+    }
+
     /// Decompresses waiting messages and delivers them as events, until `budget`, in bytes, is used up.
     fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
 

@@ -128,6 +128,7 @@ impl Call {
         }
         let messages = method.decode(&body)?.into_iter().map(CallEvent::Message);
         messages.chain([CallEvent::EndOfMessages]).for_each(|event| self.inbox.borrow_mut().push(event));
+        self.release_hold(body.len());
         Ok(())
     }
 

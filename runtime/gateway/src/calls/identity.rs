@@ -74,7 +74,6 @@ impl Call {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
             self.count_against_caller_tenant()?;
-            self.report_caller(self.caller.clone());
         }
         match need {
             _ if !self.auth_status().is_enabled => Ok(()),

@@ -5,6 +5,8 @@ use crate::{
     calls::credentials_of,
     error::{self, Code, Error},
     grpc::{self, PREFIX_LENGTH},
+    limits::STRANGER_BYTES_MAX,
+    services,
     shared_replies::SharedReplies,
     transport::{Event, ReplyPart},
 };
@@ -42,6 +44,9 @@ pub(super) struct Stream {
     buffer: BytesMut,
     /// Whether the client's messages may be compressed with gzip.
     uses_gzip: bool,
+    /// False while the call waits for the check of its caller.
+    pub may_decompress: bool,
+    is_public: bool,
     message_max: usize,
     /// Whether the method needs a request, and none has arrived.
     awaits_request: bool,
@@ -81,12 +86,15 @@ impl Stream {
                 needs_leader,
             });
         }
+        let is_public = services::is_public(request.uri().path());
         Self {
             awaits_request: !CLIENT_STREAMS.contains(&request.uri().path()),
             body: end.is_none().then(|| request.into_body()),
             buffer: BytesMut::new(),
             uses_gzip,
-            message_max,
+            may_decompress: true,
+            is_public,
+            message_max: if is_public { message_max.min(STRANGER_BYTES_MAX) } else { message_max },
             responder,
             reply: None,
             unsent_parts: VecDeque::new(),
@@ -123,13 +131,17 @@ impl Stream {
     fn end_messages(&mut self, stream: u32, events: &mut Vec<Event>) {
         if self.buffer.is_empty() {
             events.push(Event::End { stream });
-        } else if !self.needs_decompression() {
+        } else if !self.has_compressed_message() {
             self.cancel(stream, error::INCOMPLETE_MESSAGE, events);
         }
     }
 
     /// Whether a message waits for [`Stream::decompress`].
     pub fn needs_decompression(&self) -> bool {
+        self.has_compressed_message() && self.may_decompress && self.end.is_none()
+    }
+
+    fn has_compressed_message(&self) -> bool {
         grpc::is_compressed(&self.buffer)
             && self
                 .message_length(&self.buffer)
@@ -197,6 +209,9 @@ impl Stream {
 
     /// The length of the first message with its prefix, if it is complete and not compressed.
     fn uncompressed_message_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
+        if self.is_public && !self.awaits_request && !data.is_empty() {
+            return Err(error::BAD_MESSAGE);
+        }
         if grpc::is_compressed(data) && !self.uses_gzip {
             return Err(error::UNEXPECTED_COMPRESSION);
         }

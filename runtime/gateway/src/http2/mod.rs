@@ -282,6 +282,12 @@ impl Protocol for Http2Connection {
         self.calls.values().any(call::Stream::needs_decompression)
     }
 
+    fn allow_decompression(&mut self, stream: u32, is_allowed: bool) -> bool {
+        let Some(call) = self.calls.get_mut(&stream) else { return false };
+        call.may_decompress = is_allowed;
+        call.needs_decompression()
+    }
+
     fn decompress(&mut self, budget: &mut usize, events: &mut Vec<Event>) {
         for (number, stream) in &mut self.calls {
             if *budget > 0 && stream.needs_decompression() {

@@ -7,7 +7,6 @@ use super::decode;
 use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
-    limits::SMALL_REQUEST_BYTES,
 };
 use iosdb_core::Span;
 use prost::Message;
@@ -63,13 +62,7 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
-    let message = call.request().await?;
-    // This call needs no login and never ends. A large request is refused, because the call would hold part of the
-    // memory budget forever.
-    if message.len() > SMALL_REQUEST_BYTES {
-        return Err(error::REQUEST_TOO_LARGE);
-    }
-    let request: HealthCheckRequest = decode(message)?;
+    let request: HealthCheckRequest = decode(call.request().await?)?;
     let mut last_status = None;
     loop {
         let response = status(call, &request.service).await;

@@ -122,6 +122,11 @@ methods! {
     "/iospb.Holders/Leases": STORE => unary(holders::leases),
 }
 
+/// Whether a method needs no login. Each such method takes one short message.
+pub(crate) fn is_public(path: &str) -> bool {
+    find(path).is_some_and(|(need, _)| need == ANYONE)
+}
+
 /// Serves a method with one request and one reply.
 async fn unary<Q: Message + Default, R: Message>(
     call: Call,

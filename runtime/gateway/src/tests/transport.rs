@@ -244,7 +244,7 @@ fn the_health_service_follows_readiness() {
 const GZIP: [(&str, &str); 1] = [("grpc-encoding", "gzip")];
 
 /// Compresses a message, and adds the gRPC prefix: the compression flag and the length.
-fn gzipped(message: &[u8]) -> Vec<u8> {
+pub(super) fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(message).unwrap();
     let compressed = encoder.finish().unwrap();

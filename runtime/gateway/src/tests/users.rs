@@ -1,6 +1,6 @@
 //! Tests of authentication in the gateway. The fake node does no authorization.
 
-use super::{CONNECTION, World, limits::put};
+use super::{CONNECTION, World, limits::put, transport::gzipped};
 use crate::{
     Gateway, Limit, Limits, Retention, Scope, error,
     messages::{
@@ -171,4 +171,33 @@ fn a_health_watch_with_a_large_request_is_refused() {
     call.send_encoded(&HealthCheckRequest { service: "n".repeat(100_000) }.encode_to_vec());
     world.run();
     assert!(world.gateway.memory() < 100_000);
+}
+
+#[test]
+fn a_method_without_a_login_takes_one_short_message() {
+    for path in crate::METHODS.iter().filter(|path| crate::services::is_public(path)) {
+        let long = crate::grpc::prefix(9000).to_vec();
+        for (bytes, why) in
+            [(long, "larger than"), (gzipped(&[0; 9000]), "larger than"), (vec![0; 10], &*error::BAD_MESSAGE.text)]
+        {
+            let world = &mut world();
+            let mut call = world.open(path, &[("grpc-encoding", "gzip")]);
+            call.send_bytes(bytes);
+            call.next::<()>(world);
+            assert!(call.failure().unwrap().1.contains(why), "{path}: {:?}", call.failure());
+        }
+    }
+}
+
+#[test]
+fn a_message_is_decompressed_only_after_the_check_of_its_caller() {
+    let world = &mut world();
+    world.stalled_requests = Some(Vec::new());
+    let mut call = world.open("/etcdserverpb.KV/Range", &[("grpc-encoding", "gzip"), ("token", "secret.5")]);
+    call.send_bytes(gzipped(&RangeRequest { key: vec![1; 100_000].into(), ..Default::default() }.encode_to_vec()));
+    call.close();
+    world.run();
+    assert!(world.gateway.memory() < 10_000);
+    world.resume_requests();
+    assert!(call.next::<RangeResponse>(world).is_some());
 }
