@@ -5,12 +5,13 @@ use crate::{
     exchange::MONITORING_BODY_MAX,
     http1::Http1Connection,
     http2::{Http2Connection, MONITORING_STREAMS_MAX, STREAMS_MAX},
+    ids::CallId,
     limits::Limits,
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
 use iosdb_core::{Caller, Time};
-use std::rc::Rc;
+use std::{collections::BTreeSet, rc::Rc};
 
 /// The first bytes of a connection that speaks HTTP/2. No HTTP/1.1 method begins with them.
 const HTTP2_PREFIX: &[u8] = b"PRI";
@@ -36,6 +37,10 @@ pub(crate) struct Connection {
     /// The caller of the last request that had a token or a password. This field is only for display in lists of
     /// connections, and grants no rights.
     pub last_login: Option<Caller>,
+    /// Whether any request has had a valid token or password. This lifts limits, and grants no rights.
+    pub has_had_user: bool,
+    /// The calls that check a caller, and that began while the connection was a stranger's.
+    pub checks: BTreeSet<CallId>,
     /// Whether the connection may carry a password, for example because it uses TLS or loopback.
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.
@@ -57,6 +62,8 @@ impl Connection {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
             last_login: None,
+            has_had_user: false,
+            checks: BTreeSet::new(),
             is_confidential: false,
             memory: 0,
             opened_at: None,
@@ -67,6 +74,11 @@ impl Connection {
             has_input_ended: false,
             protocol: None,
         }
+    }
+
+    /// Whether neither a certificate nor a request has shown a user.
+    pub fn is_stranger(&self) -> bool {
+        !self.has_had_user && self.caller.borrowed().user().is_none()
     }
 
     /// The protocol, once it is known.

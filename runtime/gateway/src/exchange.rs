@@ -16,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use http::{
     HeaderValue, Request, Response, StatusCode,
-    header::{ALLOW, CONTENT_TYPE},
+    header::{ALLOW, CONTENT_TYPE, WWW_AUTHENTICATE},
 };
 use iosdb_core::service::Access;
 use serde_json::json;
@@ -42,6 +42,42 @@ pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
     let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
     let authority = head.uri.authority().map_or(0, |authority| authority.as_str().len());
     head.method.as_str().len() + authority + target + headers.sum::<usize>()
+}
+
+/// The part of a request's body that has arrived.
+#[derive(Default)]
+pub(crate) struct PartialBody {
+    bytes: Vec<u8>,
+    /// Once this is set, the body is discarded. An earlier response would reach many clients as a broken connection.
+    refusal: Option<Box<Response<Bytes>>>,
+}
+
+impl PartialBody {
+    /// Returns an [`Event::LongBody`] when the body passes [`STRANGER_BYTES_MAX`].
+    pub fn push(&mut self, stream: u32, head: &http::request::Parts, data: &[u8]) -> Option<Event> {
+        let was_short = self.bytes.len() <= STRANGER_BYTES_MAX;
+        if self.refusal.is_none() {
+            self.bytes.extend_from_slice(data);
+        }
+        (was_short && self.bytes.len() > STRANGER_BYTES_MAX).then(|| Event::LongBody {
+            stream,
+            credentials: credentials_of(&head.headers),
+            is_json: json::find(&head.uri).is_some(),
+        })
+    }
+
+    pub fn refuse(&mut self, response: Response<Bytes>) {
+        *self = Self { bytes: Vec::new(), refusal: Some(Box::new(response)) };
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// The complete body, or its refusal.
+    pub fn take(&mut self) -> Result<Bytes, Box<Response<Bytes>>> {
+        self.refusal.take().map_or_else(|| Ok(std::mem::take(&mut self.bytes).into()), Err)
+    }
 }
 
 /// The buffered part of the response to one request.
@@ -229,6 +265,16 @@ fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
 /// The response to a request that has failed.
 pub(crate) fn refusal(status: StatusCode, error: &Error) -> Response<Bytes> {
     response(status, json!({"error": error.text, "code": error.code as u32, "message": error.text}).to_string())
+}
+
+/// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
+pub(crate) fn refusal_of_stranger(error: &Error, is_json: bool) -> Response<Bytes> {
+    if is_json || !error.is_denial() {
+        return refusal(error.code.http_status(), error);
+    }
+    let mut response = refusal(StatusCode::UNAUTHORIZED, error);
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
 }
 
 /// The last line of a stream that has failed.

@@ -8,6 +8,8 @@ use crate::{
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
+    exchange::refusal_of_stranger,
+    http2::STREAM_OVERHEAD_BYTES,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     json,
     limits::{Limits, ReachedLimits},
@@ -49,6 +51,27 @@ pub struct HttpRequest {
 enum Unverified {
     Login(ConnectionId),
     Request(Box<HttpRequest>),
+    /// A request whose body is still arriving.
+    LongBody {
+        stream: StreamId,
+        is_json: bool,
+    },
+}
+
+impl Unverified {
+    fn stream(&self) -> Option<StreamId> {
+        match self {
+            Self::Login(_) => None,
+            Self::Request(request) => {
+                if let HttpOrigin::Client(stream) = request.id.0 {
+                    Some(stream)
+                } else {
+                    None
+                }
+            }
+            Self::LongBody { stream, .. } => Some(*stream),
+        }
+    }
 }
 
 /// Serves etcd clients at one member.
@@ -188,7 +211,34 @@ impl Gateway {
     }
 
     fn record_login(&mut self, connection: ConnectionId, caller: Caller) {
-        self.connections.entry(connection).and_modify(|open| open.last_login = Some(caller));
+        if let Some(open) = self.connections.get_mut(&connection) {
+            open.has_had_user = open.has_had_user || caller.borrowed().user().is_some();
+            open.last_login = Some(caller);
+        }
+    }
+
+    /// Whether any request of a connection has had a valid token or password.
+    pub fn has_had_user(&self, connection: ConnectionId) -> bool {
+        self.connections.get(&connection).is_some_and(|open| open.has_had_user)
+    }
+
+    /// The bytes that a connection holds while none of its calls has passed the check of its caller.
+    pub fn memory_of_stranger(&self, connection: ConnectionId) -> usize {
+        self.connections.get(&connection).map_or(0, |open| open.memory + open.checks.len() * STREAM_OVERHEAD_BYTES)
+    }
+
+    /// A stranger's connection takes no input from now until `call` has checked its caller.
+    fn begin_check(&mut self, connection: ConnectionId, call: CallId) {
+        if let Some(open) = self.connections.get_mut(&connection).filter(|open| open.is_stranger()) {
+            open.checks.insert(call);
+        }
+    }
+
+    fn end_check(&mut self, connection: ConnectionId, call: CallId) {
+        if self.connections.get_mut(&connection).is_some_and(|open| open.checks.remove(&call)) {
+            // The driver asks whether a connection takes input when it sends on it.
+            self.connections_with_output.insert(connection);
+        }
     }
 
     /// The caller to show in lists of connections: the last caller that sent credentials on this connection. If no
@@ -212,14 +262,18 @@ impl Gateway {
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(closed) = self.connections.remove(&connection) {
             self.connection_memory -= closed.memory;
+            for call in closed.checks.into_iter().filter(|call| self.unverified.remove(call).is_some()) {
+                self.calls.cancel(call);
+            }
             self.cancel_all(connection);
         }
     }
 
     /// Whether a connection accepts more input. A connection whose input buffer is full accepts input again once its
-    /// client reads a response.
+    /// client reads a response. A stranger's connection also waits for the checks of its callers.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
-        self.protocol(connection).is_none_or(Protocol::takes_input)
+        let Some(open) = self.connections.get(&connection) else { return true };
+        (open.has_had_user || open.checks.is_empty()) && open.protocol().is_none_or(Protocol::takes_input)
     }
 
     /// Records that the client has half-closed the connection. The gateway closes it fully after the last response.
@@ -445,18 +499,46 @@ impl Gateway {
         &mut self,
         waiting: Unverified,
         client: (Caller, bool),
-        identify: impl AsyncFnOnce(&Call) -> Result<Caller, error::Error> + 'static,
+        identify: impl AsyncFnOnce(&mut Call) -> Result<Caller, error::Error> + 'static,
     ) {
         if !self.calls.has_room(&client.0) {
             return self.finish_identification(waiting, Err(error::TOO_MANY_REQUESTS));
         }
-        let serve = async |call: Call| identify(&call).await.map(|caller| call.report_caller(caller));
-        self.unverified.insert(self.calls.start(client, false, |call| Box::pin(serve(call))), waiting);
+        let serve = async |mut call: Call| identify(&mut call).await.map(|caller| call.report_caller(caller));
+        let call = self.calls.start(client, false, |call| Box::pin(serve(call)));
+        if let Some(stream) = waiting.stream() {
+            self.begin_check(stream.connection, call);
+        }
+        self.unverified.insert(call, waiting);
+    }
+
+    fn take_unverified(&mut self, call: CallId) -> Option<Unverified> {
+        let waiting = self.unverified.remove(&call)?;
+        if let Some(stream) = waiting.stream() {
+            self.end_check(stream.connection, call);
+        }
+        Some(waiting)
+    }
+
+    /// Decides whether the rest of a long body on a stranger's connection is kept. The complete request is checked
+    /// again, like any other.
+    fn check_long_body(&mut self, stream: StreamId, credentials: Option<HeaderValue>, is_json: bool) {
+        let open = &self.connections[&stream.connection];
+        let client = (open.caller.clone(), open.is_confidential);
+        self.identify(Unverified::LongBody { stream, is_json }, client, async move |call| {
+            call.admit(credentials, Need::Store).await.map(|()| call.caller().clone())
+        });
     }
 
     fn finish_identification(&mut self, waiting: Unverified, result: Result<Caller, error::Error>) {
         match (waiting, result) {
             (Unverified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
+            (Unverified::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
+            (Unverified::LongBody { stream, is_json }, Err(error)) => {
+                if let Some(protocol) = self.protocol_mut(stream.connection) {
+                    protocol.refuse_body(stream.number, refusal_of_stranger(&error, is_json));
+                }
+            }
             (Unverified::Request(request), Ok(caller)) => {
                 if let HttpOrigin::Client(stream) = request.id.0 {
                     self.record_login(stream.connection, caller.clone());
@@ -666,6 +748,11 @@ impl Gateway {
                 let (id, scope) = (HttpRequestId(HttpOrigin::Client(stream_id(stream))), self.scope(connection));
                 self.accept_request(connection, HttpRequest { id, scope, caller, request });
             }
+            Event::LongBody { stream, credentials, is_json } => {
+                if self.is_auth_enabled() && self.connections[&connection].is_stranger() {
+                    self.check_long_body(stream_id(stream), credentials, is_json);
+                }
+            }
             Event::Refused(limit) => self.reached_limits.count_refusal(limit),
             Event::Responded(status) => {
                 *self.response_counts.entry(status.as_u16()).or_default() += 1;
@@ -725,6 +812,7 @@ impl Gateway {
             });
             if needs_auth_check {
                 self.allow_decompression(stream, false);
+                self.begin_check(stream.connection, call);
             }
             self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
@@ -778,16 +866,17 @@ impl Gateway {
                 CallOutput::End(call, result) => {
                     if let Some(stream) = self.detach(call, result.as_ref().err()) {
                         self.finish(stream, result);
-                    } else if let Some((waiting, error)) = self.unverified.remove(&call).zip(result.err()) {
+                    } else if let Some((waiting, error)) = self.take_unverified(call).zip(result.err()) {
                         self.finish_identification(waiting, Err(error));
                     }
                 }
                 CallOutput::Identified(call, caller) => {
-                    if let Some(waiting) = self.unverified.remove(&call) {
+                    if let Some(waiting) = self.take_unverified(call) {
                         self.finish_identification(waiting, Ok(caller));
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call).copied() {
                         self.record_login(stream.connection, caller);
                         self.allow_decompression(stream, true);
+                        self.end_check(stream.connection, call);
                     }
                 }
                 CallOutput::CheckReadiness(check) => {
@@ -809,6 +898,9 @@ impl Gateway {
         let (stream, started) = self.stream_by_call.remove(&call)?;
         self.call_counts.end(started, error);
         self.call_by_stream.remove(&stream);
+        if error.is_some() {
+            self.end_check(stream.connection, call);
+        }
         self.decrement_in_flight(stream.connection);
         Some(stream)
     }

@@ -6,7 +6,7 @@
 use crate::{
     browsers::AllowedHosts,
     error::{self, Error},
-    exchange::{Exchange, head_bytes, refusal},
+    exchange::{Exchange, PartialBody, head_bytes, refusal},
     shared_replies::SharedReplies,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
 };
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::{
     HeaderValue, Request, Response, StatusCode, Version,
     header::{CONNECTION, HOST},
+    request::Parts,
 };
 use hyper::{
     body::{Body, Frame, Incoming, SizeHint},
@@ -43,8 +44,9 @@ struct CurrentRequest {
     number: u32,
     /// The size of the request's head, in bytes. It is reset to 0 once the body has been read.
     head_bytes: usize,
-    /// The part of the body that has arrived.
-    body: Vec<u8>,
+    body: PartialBody,
+    /// An [`Event::LongBody`], until it is reported.
+    long_body: Option<Event>,
     /// A complete request that waits to be served.
     request: Option<Request<Bytes>>,
     exchange: Exchange,
@@ -70,14 +72,16 @@ impl Service<Request<Incoming>> for Handler {
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
             *current.borrow_mut() =
                 CurrentRequest { number, status, head_bytes: head_bytes(&head), ..CurrentRequest::default() };
-            let is_within_limit = read_body(body, body_max, &current).await?;
+            let is_within_limit = read_body(&head, body, body_max, &current).await?;
             current.borrow_mut().head_bytes = 0;
-            let body = std::mem::take(&mut current.borrow_mut().body).into();
-            if is_within_limit {
-                let mut current = current.borrow_mut();
-                (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
-            } else {
-                current.borrow_mut().exchange.refuse_long_body(body_max);
+            let body = current.borrow_mut().body.take();
+            match body {
+                _ if !is_within_limit => current.borrow_mut().exchange.refuse_long_body(body_max),
+                Ok(body) => {
+                    let mut current = current.borrow_mut();
+                    (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
+                }
+                Err(refusal) => current.borrow_mut().exchange.respond(*refusal),
             }
             let poll_response =
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
@@ -89,18 +93,24 @@ impl Service<Request<Incoming>> for Handler {
 }
 
 /// Reads the body of the current request. Returns false if the body is longer than `max`.
-async fn read_body(body: Incoming, max: usize, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
-    let mut body = pin!(body);
+async fn read_body(
+    head: &Parts,
+    body: Incoming,
+    max: usize,
+    current: &RefCell<CurrentRequest>,
+) -> Result<bool, hyper::Error> {
+    let (mut body, mut length) = (pin!(body), 0);
     if body.size_hint().lower() > max as u64 {
         return Ok(false);
     }
     while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
         let Ok(data) = frame?.into_data() else { continue };
-        let mut current = current.borrow_mut();
-        if current.body.len() + data.len() > max {
+        length += data.len();
+        if length > max {
             return Ok(false);
         }
-        current.body.extend_from_slice(&data);
+        let current = &mut *current.borrow_mut();
+        current.long_body = current.body.push(current.number, head, &data).or(current.long_body.take());
     }
     Ok(true)
 }
@@ -238,7 +248,7 @@ impl Protocol for Http1Connection {
         let request_bytes = current.request.as_ref().map_or(0, |request| request.body().len());
         self.pipe.unread_bytes()
             + current.head_bytes
-            + current.body.len()
+            + current.body.buffered_bytes()
             + request_bytes
             + current.exchange.buffered_bytes()
     }
@@ -267,6 +277,13 @@ impl Protocol for Http1Connection {
         }
     }
 
+    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>) {
+        let mut current = self.current.borrow_mut();
+        if current.number == stream {
+            current.body.refuse(response);
+        }
+    }
+
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
         if self.is_closed {
             return Ok(());
@@ -277,6 +294,7 @@ impl Protocol for Http1Connection {
             let (stream, sent_bytes, request) = {
                 let mut current = self.current.borrow_mut();
                 events.extend(current.status.take().map(Event::Responded));
+                events.extend(current.long_body.take());
                 (current.number, std::mem::take(&mut current.sent_bytes), current.request.take())
             };
             if sent_bytes > 0 {

@@ -61,6 +61,12 @@ pub(crate) enum Event {
         stream: u32,
         request: Request<Bytes>,
     },
+    /// The body of a request has become longer than a stranger's may be.
+    LongBody {
+        stream: u32,
+        credentials: Option<http::HeaderValue>,
+        is_json: bool,
+    },
     /// A response has begun, with this HTTP status.
     Responded(StatusCode),
     /// The client has finished sending messages in this call.
@@ -159,6 +165,10 @@ pub(crate) trait Protocol {
 
     /// Answers an [`Event::Request`].
     fn respond(&mut self, stream: u32, response: Response<Bytes>);
+
+    /// Discards the body of an [`Event::LongBody`], and responds at its end. Has no effect on a request that is already
+    /// being served.
+    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>);
 
     /// Whether compressed messages wait for [`Protocol::decompress`].
     fn needs_decompression(&self) -> bool {

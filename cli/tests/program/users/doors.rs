@@ -145,6 +145,7 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
         routes.iter().for_each(|route| assert_eq!(ask(address, route, header, b"").0, status, "{route} {header}"));
         assert_eq!(ask(address, "GET /overview", header, b"").0, status);
         assert_eq!(ask(address, "POST /request", header, b"put k 2").0, status);
+        assert_eq!(ask(address, "PUT /keys/long", header, &[0; 100_000]).0, status);
         let unparsable = ask(address, "POST /request", header, b"no such command").0;
         assert_eq!(unparsable, if status == 401 { 401 } else { 400 }, "only a user's line is parsed");
         for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version", "GET /ui/", "GET /openapi.json"] {

@@ -48,7 +48,7 @@ pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 const EARLY_RESETS_MAX: usize = 2048;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
-const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
+pub(crate) const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
@@ -152,7 +152,7 @@ impl Http2Connection {
         let mut driver_requests = self.plain.values().filter(|stream| stream.is_for_driver).count();
         for (number, stream) in &mut self.plain {
             let Some(request) = stream.waiting_request() else { continue };
-            let is_for_driver = json::find(request.uri()).is_none();
+            let is_for_driver = json::find(&request.uri).is_none();
             if !is_for_driver || driver_requests < DRIVER_REQUESTS_MAX {
                 driver_requests += usize::from(is_for_driver);
                 stream.is_for_driver = is_for_driver;
@@ -275,6 +275,12 @@ impl Protocol for Http2Connection {
     fn respond(&mut self, stream: u32, response: Response<Bytes>) {
         if let Some(plain) = self.plain.get_mut(&stream) {
             plain.exchange.respond(response);
+        }
+    }
+
+    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>) {
+        if let Some(plain) = self.plain.get_mut(&stream) {
+            plain.partial_body.refuse(response);
         }
     }
 

@@ -4,7 +4,7 @@
 use super::send_part;
 use crate::{
     browsers::AllowedHosts,
-    exchange::{Exchange, HEADER_COUNT_MAX, head_bytes},
+    exchange::{Exchange, HEADER_COUNT_MAX, PartialBody, head_bytes},
     transport::Event,
 };
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use h2::{RecvStream, SendStream, server::SendResponse};
 use http::{
     Method, Request, Response, StatusCode,
     header::{CONTENT_LENGTH, EXPECT},
+    request::Parts,
 };
 use std::task::{Context, Poll};
 
@@ -20,8 +21,9 @@ use std::task::{Context, Poll};
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Stream {
-    /// The request, with the part of its body that has arrived. `None` once the request is being served.
-    request: Option<Request<Vec<u8>>>,
+    /// The head of the request. `None` once the request is being served.
+    request: Option<Parts>,
+    pub partial_body: PartialBody,
     /// The size in bytes of the head of `request` (everything but the body).
     head_bytes: usize,
     /// `None` after the end of the request's body.
@@ -53,7 +55,8 @@ impl Stream {
         let mut stream = Self {
             is_head_request: head.method == Method::HEAD,
             head_bytes: head_bytes(&head),
-            request: Some(Request::from_parts(head, Vec::new())),
+            request: Some(head),
+            partial_body: PartialBody::default(),
             body: Some(body),
             received_bytes: 0,
             body_max,
@@ -72,7 +75,7 @@ impl Stream {
 
     /// Collects the body. `has_resets` means that the client has reset some stream of the connection, maybe this one.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
-        while let (Some(body), Some(request)) = (&mut self.body, &mut self.request) {
+        while let (Some(body), Some(request)) = (&mut self.body, &self.request) {
             match body.poll_data(context) {
                 Poll::Pending => return,
                 Poll::Ready(Some(Ok(data))) => {
@@ -80,7 +83,7 @@ impl Stream {
                     let _ = body.flow_control().release_capacity(data.len());
                     self.received_bytes += data.len();
                     if self.received_bytes <= self.body_max {
-                        request.body_mut().extend_from_slice(&data);
+                        events.extend(self.partial_body.push(stream, request, &data));
                     } else if self.received_bytes > DISCARDED_BYTES_MAX {
                         self.body = None;
                     }
@@ -90,6 +93,7 @@ impl Stream {
             }
         }
         if self.received_bytes > self.body_max && self.request.take().is_some() {
+            self.partial_body = PartialBody::default();
             self.exchange.refuse_long_body(self.body_max);
         }
         // Always check for a reset before serving a request: the body of a cancelled request may be incomplete.
@@ -116,14 +120,17 @@ impl Stream {
     }
 
     /// The request, if it is complete and is waiting for [`Stream::serve`].
-    pub fn waiting_request(&self) -> Option<&Request<Vec<u8>>> {
+    pub fn waiting_request(&self) -> Option<&Parts> {
         self.request.as_ref().filter(|_| self.body.is_none())
     }
 
     /// Starts to serve the waiting request.
     pub fn serve(&mut self, stream: u32, allowed_hosts: &AllowedHosts, events: &mut Vec<Event>) {
         let request = self.request.take().expect("a request is waiting");
-        self.exchange.serve(stream, request.map(Bytes::from), allowed_hosts, events);
+        match self.partial_body.take() {
+            Ok(body) => self.exchange.serve(stream, Request::from_parts(request, body), allowed_hosts, events),
+            Err(refusal) => self.exchange.respond(*refusal),
+        }
     }
 
     /// Hands the response to the `h2` crate, as far as flow control allows. Returns the number of body bytes handed
@@ -171,7 +178,7 @@ impl Stream {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.request.as_ref().map_or(0, |request| self.head_bytes + request.body().len())
+        self.request.as_ref().map_or(0, |_| self.head_bytes + self.partial_body.buffered_bytes())
             + self.exchange.buffered_bytes()
     }
 }

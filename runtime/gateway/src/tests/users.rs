@@ -201,3 +201,31 @@ fn a_message_is_decompressed_only_after_the_check_of_its_caller() {
     world.resume_requests();
     assert!(call.next::<RangeResponse>(world).is_some());
 }
+
+#[test]
+fn a_long_body_waits_for_the_check_of_its_caller_and_is_discarded_if_that_fails() {
+    for is_checked in [true, false] {
+        let (world, id) = (&mut world(), iosdb_core::ConnectionId(8));
+        world.stalled_requests = Some(Vec::new());
+        world.gateway.connect(id);
+        let head = "PUT /keys/k HTTP/1.1\r\nHost: h\r\nToken: secret.5\r\nContent-Length: 109001\r\n\r\n";
+        world.gateway.receive(id, format!("{head}{:9000}", "").as_bytes());
+        world.run();
+        assert!(!world.gateway.takes_input(id));
+        if is_checked {
+            world.resume_requests()
+        } else {
+            world.wait(crate::calls::REQUEST_TIMEOUT.times(2))
+        }
+        assert!(world.gateway.takes_input(id));
+        world.gateway.receive(id, &[0; 100_000]);
+        world.run();
+        assert_eq!([world.gateway.has_had_user(id), world.gateway.memory() > 9000], [is_checked; 2]);
+        world.gateway.receive(id, &[0]);
+        world.run();
+        assert_eq!(
+            [world.gateway.take_requests().len() == 1, world.gateway.take_output(id).is_empty()],
+            [is_checked; 2]
+        );
+    }
+}
