@@ -265,6 +265,7 @@ impl<S: Service> EventLoop<S> {
         inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = self.workers.receive(inputs);
+        self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
         self.clients.receive(now, self.poll.registry(), inputs);
         self.clients.hand_over(&mut self.workers);
         // A sync may have ended during these reads. Handling its completion now lets the requests just received join

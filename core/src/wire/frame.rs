@@ -284,6 +284,17 @@ impl<M: Framed> FrameReader<M> {
         result.inspect_err(|error| self.error = Some(*error))
     }
 
+    /// Gives up the unfinished frame if its header is complete and its payload area has more than `max` bytes. Returns
+    /// the message without its payloads, and how many further bytes of the link the caller must skip. The checksum is
+    /// not verified, so the message is only good for addressing a refusal.
+    pub fn abandon_above(&mut self, max: usize) -> Result<Option<(M, usize)>, FrameError> {
+        let is_long = |head: &Head| head.payload_len > max && self.header.len() == head.header_len;
+        let Some(head) = self.current.filter(is_long) else { return Ok(None) };
+        let Self { header, payload, .. } = core::mem::replace(self, Self::new(self.limit));
+        let header = postcard::from_bytes(&header).map_err(|_| FrameError::Header(head.kind))?;
+        Ok(Some((M::from_header(&header, &mut |_| Ok(Bytes::new()))?, head.payload_len - payload.len())))
+    }
+
     /// Number of bytes of the unfinished frame received so far.
     pub fn buffered_bytes(&self) -> usize {
         self.head_len + self.header.len() + self.payload.len()

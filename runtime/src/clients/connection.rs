@@ -49,12 +49,14 @@ pub(super) struct Connection {
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
+    /// The bytes received in a TLS handshake that is not complete. The TLS session may hold all of them.
+    pub(super) handshake_bytes: usize,
     pub(super) opened_at: Time,
     /// When a request or a response last made progress.
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
-    /// Whether the connection is listed in `Clients::readable` or `Clients::handshakes`.
+    /// Whether the connection is listed in `Clients::readable` or `Strangers::readable`.
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
@@ -74,6 +76,7 @@ impl Connection {
             is_surplus: false,
             has_http_head: false,
             identify_deadline: now,
+            handshake_bytes: 0,
             opened_at: now,
             active_at: now,
             is_at_eof: false,

@@ -17,6 +17,7 @@ mod deadlines;
 mod native;
 mod receive;
 mod send;
+mod strangers;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,6 @@ use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Span, Time,
-    fair::FairQueue,
     message::{ClientResponse, Refusals},
     wire::Encoder,
 };
@@ -50,6 +50,7 @@ use iosdb_net::{
 };
 use mio::{Events, Poll, event::Event};
 use std::{collections::VecDeque, io, time::Duration};
+use strangers::Strangers;
 use table::Table;
 
 /// Number of failed handshakes that are logged before rate limiting begins. The number is above one, because the
@@ -93,8 +94,7 @@ pub(crate) struct Clients {
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
     readable: VecDeque<ConnectionId>,
-    /// Like `readable`, for the connections whose TLS handshake waits for its turn.
-    handshakes: FairQueue<ConnectionId>,
+    strangers: Strangers,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
     read_buffer: ReadBuffer,
@@ -123,7 +123,7 @@ impl Clients {
             root_on_loopback: false,
             is_open: false,
             readable: VecDeque::new(),
-            handshakes: FairQueue::default(),
+            strangers: Strangers::while_opening(),
             unsent: Vec::new(),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
@@ -152,6 +152,12 @@ impl Clients {
     /// Records that the node has read its state from disk, and starts passing requests to the node.
     pub(crate) fn open(&mut self) {
         self.is_open = true;
+        self.set_auth_enabled(false);
+    }
+
+    /// Says whether clients without a user are [strangers] in the next [`Clients::receive`].
+    pub(crate) fn set_auth_enabled(&mut self, is_enabled: bool) {
+        self.strangers.is_auth_enabled = is_enabled;
     }
 
     /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
@@ -188,7 +194,7 @@ impl Clients {
     /// The time at which the next loop iteration is due, even without an event. Requests that wait for the node's
     /// diagnostics are not considered, so check [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
+        let has_work = !self.readable.is_empty() || !self.strangers.readable.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // Ignore the gateway's timers until the node is open: a gateway turn needs the node's status.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);
@@ -357,6 +363,7 @@ impl Clients {
     /// Closes a connection at once.
     fn close(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
         self.report_handshake(now, id);
+        self.strangers.release(id);
         let Some(connection) = self.table.remove(id) else { return };
         self.end_requests(id, &connection.protocol, inputs);
         let address = connection.address;

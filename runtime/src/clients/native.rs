@@ -1,8 +1,9 @@
 //! The native protocol on one connection: frames become inputs of the node.
 
 use iosdb_core::{
-    Caller, ConnectionId, Credentials, Input, SessionId, Time,
+    Caller, ConnectionId, Credentials, Input, Principal, SessionId, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    rights::Denial,
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};
@@ -28,6 +29,8 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
+    /// The bytes of a refused request that have yet to arrive.
+    bytes_to_skip: usize,
     /// The connection is known to come from a real client: a complete request has been admitted under `Admission::All`.
     pub(super) is_identified: bool,
     /// The node has received a request on this connection, and so must be told when it closes.
@@ -53,11 +56,13 @@ impl Native {
     pub(super) fn receive(
         &mut self,
         (connection, caller): (ConnectionId, &mut Caller),
-        mut bytes: &[u8],
+        bytes: &[u8],
         admission: Admission,
         payloads: &mut SmallPayloads,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), FrameError> {
+        let (skipped, mut bytes) = bytes.split_at(self.bytes_to_skip.min(bytes.len()));
+        self.bytes_to_skip -= skipped.len();
         while let Some(mut request) = self.reader.read(&mut bytes, payloads)? {
             request.set_caller(caller);
             if let Body::Login(credentials) = &request.body
@@ -89,6 +94,19 @@ impl Native {
             self.refusals.push(ClientResponse::Refused { request: request.key(), refusal });
         }
         Ok(())
+    }
+
+    /// Refuses the request that is arriving from a caller without a user, if its payload has more than `max` bytes.
+    pub(super) fn refuse_above(&mut self, max: usize, caller: &Caller) -> Result<Option<Refusal>, FrameError> {
+        let Some((request, rest)) = self.reader.abandon_above(max)? else { return Ok(None) };
+        let refusal = match caller.borrowed().principal() {
+            _ if self.handshakes.is_some() => Refusal::NotReady,
+            Principal::Rejected => Refusal::Denied(Denial::Credentials),
+            _ => Refusal::Denied(Denial::NoUser),
+        };
+        self.bytes_to_skip = rest;
+        self.refusals.push(ClientResponse::Refused { request: request.key(), refusal: refusal.clone() });
+        Ok(Some(refusal))
     }
 
     #[inline]

@@ -5,6 +5,7 @@ use super::{
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::{Admission, announce_version},
+    strangers,
     table::tenant_of,
 };
 use crate::source::Source;
@@ -19,12 +20,6 @@ const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
 const DEADLINES_PER_TURN: usize = 64;
-/// Maximum number of TLS handshake steps per loop iteration. Each creates or verifies a signature. After a restart all
-/// clients connect at once, and without a limit the member would miss heartbeats.
-const HANDSHAKES_PER_TURN: usize = 4;
-/// The cost of one handshake step in the fair queue. The cost is so large that each IP address gets only one step in a
-/// round-robin pass over the queue.
-const HANDSHAKE_COST_BYTES: usize = 4 << 10;
 
 impl Clients {
     /// Accepts connections, handles timeouts, and reads. Native requests are appended to `inputs`; HTTP and gRPC
@@ -41,9 +36,9 @@ impl Clients {
         }
         self.check_certificates(now, inputs);
         self.read_round_robin(now, inputs);
-        for _ in 0..HANDSHAKES_PER_TURN {
-            let Some(id) = self.handshakes.pop_front() else { break };
-            if let Err(why) = self.read(now, id, &mut { READ_BYTES_PER_TURN }, inputs) {
+        let mut budget = strangers::BYTES_PER_TURN;
+        while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0) {
+            if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }
             // An HTTP request may have arrived with the end of the handshake.
@@ -91,8 +86,8 @@ impl Clients {
         // A connection that has more data returns to the end of the queue, and waits for the next iteration.
         for _ in 0..self.readable.len() {
             let Some(id) = self.readable.pop_front_if(|_| budget > 0) else { break };
-            if let Some(connection) = self.table.get(id).filter(|connection| connection.pipe.is_handshaking()) {
-                self.handshakes.push_back(tenant_of(connection.address), HANDSHAKE_COST_BYTES, id);
+            if let Some(connection) = self.table.get(id).filter(|it| self.strangers.include(id, it, &self.gateway)) {
+                self.strangers.readable.push_back(tenant_of(connection.address), strangers::READ_BYTES, id);
             } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }
@@ -127,7 +122,11 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        match self.read_socket(now, id, budget, inputs) {
+        let result = match self.strangers.include(id, connection, &self.gateway) {
+            true => self.read_stranger(now, id, budget, inputs),
+            false => self.read_socket(now, id, (budget, usize::MAX), inputs).map(drop),
+        };
+        match result {
             Ok(()) => {}
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
@@ -145,6 +144,7 @@ impl Clients {
             Protocol::Http { is_paused } => *is_paused = !self.gateway.takes_input(id),
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
+        self.strangers.charge(id, connection, &self.gateway);
         mark_readable(&mut self.readable, id, connection);
         if connection.pipe.queued() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
@@ -158,15 +158,43 @@ impl Clients {
         Ok(self.table.charge(id)?)
     }
 
-    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, which is
-    /// how many bytes this iteration may still read.
-    fn read_socket(
+    /// Reads one small piece, and subtracts its cost from `budget`.
+    fn read_stranger(
         &mut self,
         now: Time,
         id: ConnectionId,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
+        let was_handshaking = self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking());
+        let mut unread = strangers::READ_BYTES;
+        let result = self.read_socket(now, id, (&mut unread, strangers::READ_BYTES), inputs);
+        let least = if was_handshaking { strangers::READ_BYTES } else { strangers::READ_BYTES_MIN };
+        // One byte can complete a TLS record, so the plaintext counts.
+        let (received, plaintext) = (strangers::READ_BYTES - unread, *result.as_ref().unwrap_or(&0));
+        *budget = budget.saturating_sub(least.max(received).max(plaintext));
+        result?;
+        let connection = self.table.get_mut(id).expect("reading closes no connection");
+        connection.handshake_bytes =
+            if connection.pipe.is_handshaking() { connection.handshake_bytes + received } else { 0 };
+        if self.is_open
+            && self.strangers.include(id, connection, &self.gateway)
+            && let Protocol::Native(native) = &mut connection.protocol
+        {
+            self.strangers.check_length(now, native, &connection.caller)?;
+        }
+        Ok(())
+    }
+
+    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, which is
+    /// how many bytes this iteration may still read. Returns the number of bytes after decryption.
+    fn read_socket(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        (budget, piece_max): (&mut usize, usize),
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<usize, StreamError> {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
         let admission = match (self.is_open, connection.is_surplus) {
@@ -191,7 +219,9 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_with_budget(budget, scratch, |bytes| {
+        let (mut length, piece) = (0, piece_max.min(scratch.len()));
+        let result = pipe.read_with_budget(budget, &mut scratch[..piece], |bytes| {
+            length += bytes.len();
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)
         });
@@ -221,10 +251,10 @@ impl Clients {
             (Err(StreamError::Pipe(PipeError::Closed)), Protocol::Http { .. } | Protocol::Closing { .. }) => {
                 connection.is_at_eof = true;
                 gateway.end_of_input(id);
-                Ok(())
+                Ok(length)
             }
-            (Err(StreamError::Pipe(PipeError::Tls(_))), Protocol::Closing { .. }) => Ok(()),
-            (result, _) => result,
+            (Err(StreamError::Pipe(PipeError::Tls(_))), Protocol::Closing { .. }) => Ok(length),
+            (result, _) => result.map(|()| length),
         }
     }
 }

@@ -301,6 +301,7 @@ impl Worker {
             let is_stopping = orders.last().is_some_and(|order| matches!(order, Order::Stop));
             let diagnostics = self.execute_orders(now, orders);
             if may_read {
+                self.clients.set_auth_enabled(lock(&self.status).auth.is_enabled);
                 self.clients.receive(now, self.poll.registry(), &mut self.inputs);
             }
             if diagnostics.is_some() || self.clients.has_requests_to_serve(now) {

@@ -3,6 +3,7 @@
 mod http;
 mod native;
 mod protocols;
+mod strangers;
 
 use super::*;
 use crate::seam::{Diagnostics, MemberStatus};

@@ -1,0 +1,93 @@
+//! The limits for connections whose caller is not known.
+//!
+//! A connection is a *stranger's* during its TLS handshake, and always at the `metrics` address. While authentication
+//! is on, it stays a stranger's until a certificate, a password or a token has shown a user. Strangers are read in
+//! small pieces, so whatever they send, in any protocol, makes little work for one loop iteration. And they have their
+//! own part of the memory, so they cannot displace users.
+
+use super::{
+    connection::{Connection, Protocol},
+    native::Native,
+};
+use iosdb_core::{Caller, ConnectionId, Time, fair::FairQueue, message::Refusal, wire::FrameError};
+use iosdb_gateway::{Gateway, Scope};
+use iosdb_net::LogLimiter;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The size of one read. A step of a TLS handshake, which creates or verifies a signature, counts as a whole read.
+pub(super) const READ_BYTES: usize = 4 << 10;
+/// A shorter read counts as this many bytes.
+pub(super) const READ_BYTES_MIN: usize = 256;
+/// The bytes read from all strangers in one loop iteration. The last read may overshoot it. After a restart all clients
+/// connect at once, and without a limit the member would miss heartbeats.
+pub(super) const BYTES_PER_TURN: usize = 4 * READ_BYTES;
+/// The longest payload of a native request that is collected.
+const PAYLOAD_BYTES_MAX: usize = 8 << 10;
+/// Strangers together may hold a sixteenth of the memory for clients.
+const MEMORY_DIVISOR: usize = 16;
+/// The most that one connection may hold. This also bounds its HTTP/2 streams, all of which each read visits.
+const CONNECTION_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Default)]
+pub(super) struct Strangers {
+    pub(super) is_auth_enabled: bool,
+    /// The connections that wait to be read. IP addresses take turns.
+    pub(super) readable: FairQueue<ConnectionId>,
+    /// The bytes of each connection that holds any. `by_size` has the same pairs, and `total` their sum.
+    held: BTreeMap<ConnectionId, usize>,
+    by_size: BTreeSet<(usize, ConnectionId)>,
+    total: usize,
+    refusal_log: LogLimiter,
+}
+
+impl Strangers {
+    /// Until the node has read its state, authentication may be on.
+    pub(super) fn while_opening() -> Self {
+        Self { is_auth_enabled: true, ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn include(&self, id: ConnectionId, connection: &Connection, gateway: &Gateway) -> bool {
+        let lacks_user = || connection.caller.borrowed().user().is_none() && !gateway.has_had_user(id);
+        let is_unknown = connection.listener_scope == Scope::Monitoring || self.is_auth_enabled && lacks_user();
+        // The input of a closing connection is not parsed, and the gateway has forgotten its user.
+        connection.pipe.is_handshaking() || is_unknown && !matches!(connection.protocol, Protocol::Closing { .. })
+    }
+
+    /// Refuses the native request that is arriving, if it is long.
+    pub(super) fn check_length(&mut self, now: Time, native: &mut Native, caller: &Caller) -> Result<(), FrameError> {
+        if let Some(Refusal::Denied(denial)) = native.refuse_above(PAYLOAD_BYTES_MAX, caller)?
+            && let Some(suppressed) = self.refusal_log.record(now)
+        {
+            tracing::warn!(target: "audit", %caller, request = "a long request", ?denial, suppressed, "refused");
+        }
+        Ok(())
+    }
+
+    /// Records the bytes that a connection now holds as a stranger.
+    #[inline]
+    pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &Gateway) {
+        self.release(id);
+        if self.include(id, connection, gateway)
+            && let bytes @ 1.. = connection.memory() + connection.handshake_bytes + gateway.memory_of_stranger(id)
+        {
+            self.held.insert(id, bytes);
+            self.by_size.insert((bytes, id));
+            self.total += bytes;
+        }
+    }
+
+    #[inline]
+    pub(super) fn release(&mut self, id: ConnectionId) {
+        if let Some(bytes) = self.held.remove(&id) {
+            self.by_size.remove(&(bytes, id));
+            self.total -= bytes;
+        }
+    }
+
+    /// The connection to close, if strangers hold too much. It is the largest, so that a flood keeps no login out.
+    pub(super) fn next_eviction(&self, clients_memory: usize) -> Option<ConnectionId> {
+        let (bytes, id) = *self.by_size.last()?;
+        (bytes > CONNECTION_BYTES_MAX || self.total > clients_memory / MEMORY_DIVISOR).then_some(id)
+    }
+}

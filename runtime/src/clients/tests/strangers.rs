@@ -1,0 +1,54 @@
+//! The limits for connections without a user, while authentication is on.
+
+use super::*;
+use crate::clients::strangers::{BYTES_PER_TURN, READ_BYTES};
+use iosdb_core::{
+    message::{ReadMode, Refusal, RequestKey},
+    rights::Denial,
+};
+
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::with(ClientLimits { memory: 1 << 20, ..ClientLimits::default() });
+    fixture.clients.set_auth_enabled(true);
+    fixture
+}
+
+#[test]
+fn one_turn_reads_little_from_all_strangers_together() {
+    let (mut fixture, request, mut total) = (fixture(), frame(&ClientRequest::new(1, Body::Members)), 0);
+    let mut sockets = [(); 8].map(|()| fixture.connect());
+    sockets.iter_mut().for_each(|socket| socket.write_all(&request.repeat(1000)).unwrap());
+    fixture.turn_until(|fixture| {
+        let count = std::mem::take(&mut fixture.inputs).len();
+        assert!(count * request.len() <= BYTES_PER_TURN + READ_BYTES, "{count}");
+        total += count;
+        total == 8000
+    });
+}
+
+#[test]
+fn a_long_native_request_is_denied_and_skipped() {
+    let mut fixture = fixture();
+    let mut socket = fixture.connect();
+    let read = Body::Read { mode: ReadMode::Leader, payload: vec![0; 40_000].into() };
+    socket.write_all(&[read, Body::Hello].map(|body| frame(&ClientRequest::new(1, body))).concat()).unwrap();
+    fixture.turn_until(|fixture| {
+        assert!(fixture.clients.usage().memory.used < 1000);
+        !fixture.inputs.is_empty()
+    });
+    assert!(matches!(&fixture.inputs[0], Input::Client { request, .. } if request.body == Body::Hello));
+    let refusal = Refusal::Denied(Denial::NoUser);
+    assert_eq!(responses(&mut socket), [ClientResponse::Refused { request: RequestKey::Tag(1), refusal }]);
+}
+
+#[test]
+fn strangers_share_a_sixteenth_of_the_memory_and_the_largest_gives_way() {
+    let mut fixture = fixture();
+    let mut sockets = [9000, 15_000, 9000, 9000, 9000, 9000, 9000].map(|length| {
+        let mut socket = fixture.connect();
+        write!(socket, "PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<length$}\r\n\r\n", "").unwrap();
+        socket
+    });
+    fixture.turn_until(|_| is_closed(&mut sockets[1]));
+    assert_eq!(fixture.connection_count(), 6);
+}
