@@ -99,15 +99,13 @@ impl Display for Note {
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
             Note::Timed { batch } => write!(f, "Timed {batch}"),
             Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
+            Note::AuditedRead { caller, what } => write!(f, "AuditedRead {what} by {caller}"),
             Note::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
             Note::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
             Note::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")
             }
-            Note::Suggested { heeded } => {
-                f.write_str("Suggested")?;
-                flag(f, "heeded", *heeded)
-            }
+            Note::Suggested { heeded } => f.write_str("Suggested").and_then(|()| flag(f, "heeded", *heeded)),
         }
     }
 }

@@ -14,7 +14,7 @@ const REFUSALS_BURST: u32 = 10;
 const LIMITERS_MAX: usize = 1024;
 /// All rate limiters are reset at this interval, so that a tenant cannot silence the log for long.
 const LIMITERS_TTL: Span = Span::secs(60);
-/// Maximum length of each of two lists: the recent snapshot downloads, and the requests that wait for an answer.
+/// Maximum length of each list: recent downloads, recent readers, and the requests that wait for an answer.
 const REMEMBERED_MAX: usize = 64;
 /// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
 /// has disconnected.
@@ -45,6 +45,8 @@ pub(crate) struct AuditLog {
     limiters_reset_at: Time,
     /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
     downloads: VecDeque<(Caller, Index)>,
+    /// The callers with a logged read since the limiters were reset. An archive reads several times a second.
+    readers: VecDeque<Caller>,
     pending: VecDeque<Pending>,
 }
 
@@ -56,7 +58,9 @@ impl AuditLog {
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
-            Output::Note(note @ (Note::Audit { .. } | Note::Admin { .. } | Note::Denied { .. })) => self.log(now, note),
+            Output::Note(
+                note @ (Note::Audit { .. } | Note::AuditedRead { .. } | Note::Admin { .. } | Note::Denied { .. }),
+            ) => self.log(now, note),
             Output::Reply { connection, response } if !self.pending.is_empty() => {
                 self.log_answer(*connection, response)
             }
@@ -72,6 +76,7 @@ impl AuditLog {
         }
         if now >= self.limiters_reset_at {
             self.limiters_reset_at = now + LIMITERS_TTL;
+            self.readers.clear();
             let suppressed: u64 = std::mem::take(&mut self.limiters).values().map(LogLimiter::suppressed).sum();
             if suppressed > 0 {
                 tracing::warn!(target: "audit", suppressed, "further requests were refused");
@@ -86,6 +91,11 @@ impl AuditLog {
                 tracing::info!(target: "audit", %caller, %what, %index, "replayed");
             }
             Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
+            Note::AuditedRead { caller, what } if !self.readers.contains(caller) => {
+                tracing::info!(target: "audit", %caller, %what, "read");
+                self.readers.push_front(caller.clone());
+                self.readers.truncate(REMEMBERED_MAX);
+            }
             Note::Denied { caller, denial, request } => {
                 if let Some(suppressed) = self.limiter_of(caller.borrowed().tenant()).record(now) {
                     tracing::warn!(target: "audit", %caller, %request, ?denial, suppressed, "refused");

@@ -76,6 +76,7 @@ kinds! {
     Slow "slow",
     Admin "admin",
     Audit "audit",
+    AuditedRead "audited_read",
     Denied "denied",
     Timed "timed",
     LimitReached "limit_reached",
@@ -174,7 +175,7 @@ fn log_if_verbose(note: &Note) -> bool {
         // [`crate::slow`] logs slow requests.
         Note::Slow { .. } => {}
         // [`crate::audit_log`] logs the following events.
-        Note::Audit { .. } | Note::Admin { .. } | Note::Denied { .. } => {}
+        Note::Audit { .. } | Note::AuditedRead { .. } | Note::Admin { .. } | Note::Denied { .. } => {}
         Note::Proposed { .. }
         | Note::Accepted { .. }
         | Note::Chosen { .. }

@@ -255,6 +255,8 @@ pub enum Note {
     /// The node begins to execute a batch that is stamped with a time of day. The resulting changes get their times and
     /// authors from this batch.
     Timed { batch: Batch },
+    /// The node answers a read that belongs in the audit log.
+    AuditedRead { caller: Caller, what: Box<str> },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -420,6 +420,9 @@ impl<S: Service> Node<S> {
             send_denial(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
             return 0;
         }
+        if let Some(what) = service.describe(payload, &[]) {
+            out.push(Output::Note(Note::AuditedRead { caller: caller.clone(), what: what.into() }));
+        }
         let mut reply = Vec::new();
         service.query_at(self.leader_time(), payload, &mut reply);
         let length = reply.len();

@@ -263,7 +263,7 @@ count_methods! {
             AuthStatus::default()
         }
 
-        /// The audit log line for an executed write, if the write is audited. Must not contain secrets.
+        /// The audit log line for a request, if it is audited. A read has no reply yet. Must not contain secrets.
         fn describe(&self, _request: &[u8], _reply: &[u8]) -> Option<String> {
             None
         }

@@ -25,8 +25,8 @@ names!(NOTES, Note {
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..), Timed { .. }
 } except {
-    // Golden scripts have no users. The integration tests check these two events in a member's log.
-    Audit, Denied
+    // Golden scripts have no users. The integration tests check these events in a member's log.
+    Audit, AuditedRead, Denied
 });
 
 names!(REASONS, Ignored {

@@ -260,6 +260,7 @@ fn backup_role_may_follow_a_cluster_and_the_archive_includes_users_added_later()
     let before = moment();
     as_root(&cluster, &["user", "delete", "bob"]);
     archive.catch_up(&cluster);
+    assert!(audit_lines(&cluster, &["read all changes", "eve@127."]) > 0);
     let restored = archive.restore(1, &format!("--at {before}"));
     assert_success(&command_of(&restored, "bob", &["put", "a", "1"]).output().unwrap());
     archive.expect(&restored, "get a", 4, "permission denied");

@@ -345,6 +345,7 @@ impl EventKind {
             | Note::LimitReached(_)
             | Note::Admin { .. }
             | Note::Audit { .. }
+            | Note::AuditedRead { .. }
             | Note::Timed { .. }
             | Note::Denied { .. }
             | Note::Whole => return None,

@@ -64,6 +64,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::BatchUnreadable { .. }
         | Note::Admin { .. }
         | Note::Audit { .. }
+        | Note::AuditedRead { .. }
         | Note::Timed { .. }
         | Note::Denied { .. }
         | Note::StateDiffers { .. } => {

@@ -3,6 +3,7 @@
 use crate::{
     List, Operation, Range, Reply, Watch,
     auth::{AuthReply, AuthRequest},
+    stream::BackupRequest,
 };
 use alloc::{format, string::String};
 use iosdb_core::rights::Action;
@@ -38,12 +39,13 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
 }
 
 /// Describes an executed request for the audit log. Returns `None` if the request failed or is not audited. A request
-/// is audited if it changes users, roles or alarms, compacts the history, raises the revision, or begins to follow the
+/// is audited if it changes users, roles or alarms, compacts the history, raises the revision, or follows or reads the
 /// stream of changes.
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
     let text = match List::new(request).into_iter().next()?? {
         Operation::Auth(request) => describe_change(request)?,
-        Operation::Backup(crate::stream::BackupRequest::Follow) => "follow all changes".into(),
+        Operation::Backup(BackupRequest::Follow) => "follow all changes".into(),
+        Operation::Backup(BackupRequest::Read { position, .. }) => format!("read all changes from position {position}"),
         Operation::Compact { revision } => format!("compact to revision {revision}"),
         Operation::RaiseRevision { revision } => format!("raise the revision to {revision}"),
         Operation::Alarm { alarm, is_active } => {
