@@ -147,8 +147,14 @@ groups:
         expr: ios_condition{name="quota-nearly-full"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the state is above 80 % of max_state_bytes"
+          summary: "{{ $labels.instance }}: the state is above 80 % of the quota"
           runbook: docs/operations/runbook.md#quota-nearly-full
+      - alert: IosSmallestMember
+        expr: ios_condition{name="smallest-member"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the memory of this member limits the quota of the cluster"
+          runbook: docs/operations/runbook.md#smallest-member
       - alert: IosDiskNearlyFull
         expr: ios_condition{name="disk-nearly-full"} == 1
         for: 5m

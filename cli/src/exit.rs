@@ -146,6 +146,7 @@ impl CommandError {
             Fault::Refused { why: LinkRefusal::Version | LinkRefusal::Genesis | LinkRefusal::Stranger, .. } => {
                 Exit::Usage
             }
+            Fault::TooSmall => Exit::Usage,
             Fault::Refused { .. } => Exit::Disk,
             // The exit code is 0, so that service managers do not restart a removed member.
             Fault::Removed { .. } => Exit::Ok,

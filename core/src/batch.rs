@@ -6,6 +6,7 @@
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
 //! client   02  log time u64  count u32  view u64+u8  base index u64  time of day u64, in ms  (caller? command)*
+//! capacity 05  the header of a client batch without commands  the capacities of the voters, in postcard
 //! caller   04  length u8  the caller of all commands up to the next caller record
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
@@ -21,6 +22,7 @@
 
 use crate::{
     caller::{Caller, CallerRef},
+    capacity::Capacities,
     configuration::Change,
     ids::{Digest, Index, NodeId, RequestKey, Sequence, SessionId, View},
     level,
@@ -96,6 +98,7 @@ const NOOP: u8 = 0;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
+const CAPACITIES: u8 = 5;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
@@ -170,6 +173,17 @@ impl Batch {
     /// The entry that starts a restored cluster. `unix_ns` is the leader's time of day.
     pub fn start(unix_ns: u64) -> Self {
         Self::from_checked([&[START][..], &unix_ns.to_le_bytes()].concat().into())
+    }
+
+    /// A tick that also sets the [capacities](crate::capacity) of the voters.
+    pub fn capacities(stamp: Stamp, capacities: &Capacities) -> Self {
+        let tick = BatchBuilder::default().finish(stamp);
+        Self::from_checked([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())
+    }
+
+    #[inline]
+    pub fn as_capacities(&self) -> Option<Capacities> {
+        if self.bytes()[0] == CAPACITIES { Capacities::decode(&self.bytes()[HEADER_LEN..]) } else { None }
     }
 
     /// The time of day in a start entry; `None` for other batches.
@@ -318,6 +332,7 @@ impl fmt::Display for Batch {
         match self.stamp() {
             None if self.as_start().is_some() => f.write_str("start"),
             None => f.write_str("noop"),
+            Some(_) if self.as_capacities().is_some() => f.write_str("capacities"),
             Some(_) if self.is_empty() => f.write_str("tick"),
             Some(_) => write!(f, "{}[{}]", self.digest(), self.len()),
         }
@@ -439,6 +454,7 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&NOOP) => bytes.len() == 1,
         Some(&START) => bytes.len() == 1 + 8,
         Some(&CHANGE) => read_change(bytes).is_some(),
+        Some(&CAPACITIES) => bytes.get(HEADER_LEN..).and_then(Capacities::decode).is_some(),
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
             let mut reader = Reader::new(bytes);

@@ -34,6 +34,7 @@ pub mod audit;
 pub mod backup;
 mod batch;
 mod caller;
+mod capacity;
 pub mod client;
 mod configuration;
 pub mod fair;
@@ -65,6 +66,7 @@ pub mod work;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError};
+pub use capacity::{Capacities, Capacity};
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     WINDOW_MAX,

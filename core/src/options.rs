@@ -2,8 +2,8 @@
 //! values, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
-    configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses, message::Launch,
-    quorum::MEMBERS_MAX, time::Span,
+    capacity::Capacity, configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses,
+    message::Launch, quorum::MEMBERS_MAX, time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
 use core::{fmt, str::FromStr};
@@ -93,6 +93,11 @@ pub struct Options {
     pub journal: JournalOptions,
     /// Bounds that no deployment needs to change.
     pub limits: Limits,
+    /// How much replicated state this member has memory for. `None` puts no limit on the cluster.
+    pub capacity: Option<Capacity>,
+    /// The cluster does not adapt to a learner. So a learner stops once its copies of the state and the history take
+    /// more than this many bytes.
+    pub learner_bytes_max: u64,
     /// The addresses of the members, this one included. Addresses that a configuration change specifies take
     /// precedence over these. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
@@ -202,6 +207,8 @@ impl Default for Options {
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
             limits: Limits::DEFAULT,
+            capacity: None,
+            learner_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
             launch: None,
         }

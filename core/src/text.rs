@@ -97,6 +97,7 @@ impl Display for Note {
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
+            Note::Resized { batch } => write!(f, "Resized {batch}"),
             Note::Timed { batch } => write!(f, "Timed {batch}"),
             Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
             Note::AuditedRead { caller, what } => write!(f, "AuditedRead {what} by {caller}"),

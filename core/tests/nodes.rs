@@ -1,6 +1,7 @@
 //! Tests of whole nodes in memory. They share one binary, so that the generic node is compiled and linked only once.
 
 mod callers;
+mod capacities;
 mod forwarding;
 mod golden;
 mod levels;

@@ -129,6 +129,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         complete: true,
         genesis: 77,
         answer: false,
+        capacity: None,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {

@@ -79,6 +79,7 @@ kinds! {
     AuditedRead "audited_read",
     Denied "denied",
     Timed "timed",
+    Resized "resized",
     LimitReached "limit_reached",
 }
 
@@ -160,6 +161,7 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Promised { .. }
         | Note::Repeated { .. }
         | Note::Timed { .. }
+        | Note::Resized { .. }
         | Note::Repaired { .. }
         | Note::Fetching { .. }
         | Note::SnapshotBegun { .. }

@@ -25,6 +25,8 @@ pub enum Fault {
     /// A configuration change has removed this member's disk from the cluster, and the voters of `epoch` no longer need
     /// its data.
     Removed { epoch: Epoch },
+    /// This learner has no memory for the cluster's state and history.
+    TooSmall,
 }
 
 impl fmt::Display for Fault {
@@ -48,6 +50,10 @@ impl fmt::Display for Fault {
                 "the data of this member differs from that of other members after index {index}, and no majority \
                  agrees with it. It stops before clients read wrong data. Check the memory of its machine, keep its \
                  data directory, and report this as a fault of Ios. The others go on without this member"
+            ),
+            Fault::TooSmall => f.write_str(
+                "this member is too small for the data and the history of its cluster, so it stops before it runs out \
+                 of memory. Raise `memory`, or the limit of its container, then start it again",
             ),
             Fault::Removed { epoch } => write!(
                 f,

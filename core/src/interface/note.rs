@@ -257,6 +257,8 @@ pub enum Note {
     Timed { batch: Batch },
     /// The node answers a read that belongs in the audit log.
     AuditedRead { caller: Caller, what: Box<str> },
+    /// The node begins to execute a batch that sets the capacities of the voters.
+    Resized { batch: Batch },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -3,6 +3,7 @@
 use crate::{
     batch::Batch,
     caller::Caller,
+    capacity::Capacity,
     configuration::Change,
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     level,
@@ -455,6 +456,7 @@ pub struct Hello {
     pub genesis: u64,
     /// Whether the sender asks for an answer, because it is still waiting for the receiver's `Hello`.
     pub answer: bool,
+    pub capacity: Option<Capacity>,
 }
 
 /// The reason why a link was refused.

@@ -116,18 +116,20 @@ pub struct Report {
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
+    /// The quota in bytes that each voter has memory for. The lowest is the quota of the cluster.
+    pub quotas: BTreeMap<NodeId, u64>,
     /// Filled in by the driver.
     pub host: Host,
 }
 
 tagged!(Report {
-    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host,
+    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
 });
 
 /// The resource usage of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Bytes of the current state, and this member's quota.
+    /// Bytes of the current state, and the quota.
     pub state: Utilization,
     /// Bytes of old revisions, and the limit at which the oldest are compacted.
     pub history: Utilization,

@@ -545,6 +545,7 @@ impl<S: Service> Node<S> {
             lag: self.lag(),
             usage: self.machine.service().usage(),
             launches: self.replica.launches(),
+            quotas: self.machine.capacities().0.iter().map(|(id, capacity)| (*id, capacity.quota_bytes)).collect(),
             host: Host::default(),
         }
     }
@@ -680,6 +681,9 @@ impl<S: Service> Node<S> {
                 return self.retire(out, by, ticket);
             }
             Some(fault) => return self.stop(out, Output::Fence(fault)),
+            None if !self.votes() && self.service_bytes() > self.config.options.learner_bytes_max => {
+                return self.stop(out, Output::Fence(Fault::TooSmall));
+            }
             None => {}
         }
         if self.phase == Phase::Running {
@@ -741,7 +745,9 @@ impl<S: Service> Node<S> {
             }
             let log_time = self.machine.log_time();
             self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
+            self.replica.adopt_capacities(self.machine.capacities().clone());
         }
+        self.replica.set_state_bytes(self.machine.service().size());
     }
 
     /// Executes committed batches in order, and sends the results to clients of this node.

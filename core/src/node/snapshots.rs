@@ -86,6 +86,12 @@ impl<S: Service> Node<S> {
         out.push(Output::Note(Note::SnapshotBegun { index }));
     }
 
+    /// Bytes of the state and the history, including the copy that is being received.
+    pub(super) fn service_bytes(&self) -> u64 {
+        let copies = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
+        copies.map(|service| service.size() + service.history_size()).sum()
+    }
+
     pub(super) fn cancel_snapshot(&mut self) {
         self.snapshotter = None;
         self.machine.snapshot_end();
@@ -211,7 +217,8 @@ impl<S: Service> Node<S> {
         if newest.is_some() {
             return Ok(newest);
         }
-        if self.applied == Index::ZERO {
+        // If the members have capacities, those are the first entry.
+        if self.applied <= Index(u64::from(self.machine.capacities().lowest().is_some())) {
             return Err(Refusal::Invalid(NO_STATE.to_string()));
         }
         if !self.journal.can_write_snapshots() {

@@ -199,6 +199,7 @@ impl Replica {
         if self.links.learners().all(|learner| learner != (id, disk)) {
             return Err(format!("disk {disk} is not connected as {id}"));
         }
+        self.check_capacity(leader, id, disk)?;
         if !self.is_up_to_date(now, leader, id) {
             return Err(format!("disk {disk} is not up to date yet"));
         }

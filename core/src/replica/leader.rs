@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, Stamp},
+    capacity::Capacities,
     ids::{Digest, Incarnation, Index, NodeId, View},
     time::{Span, Time},
     unix_time::UnixTime,
@@ -71,6 +72,12 @@ pub(super) struct Leader {
     pub(super) start_batch: Option<Batch>,
     /// A change of the configuration, to be proposed next.
     pub(super) pending_change: Option<Batch>,
+    /// The capacities in force at the end of this leader's log. Known once the window is open.
+    pub(super) capacities: Capacities,
+    /// Other capacities, to be proposed before any request.
+    pub(super) pending_capacities: Option<Capacities>,
+    /// The size of the service's state, which a new voter must have memory for.
+    pub(super) state_bytes: u64,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
     pub(super) successor: Option<NodeId>,
     /// Runs once the window is open.
@@ -120,6 +127,9 @@ impl Leader {
             is_disk_stalled: false,
             start_batch: None,
             pending_change: None,
+            capacities: Capacities::default(),
+            pending_capacities: None,
+            state_bytes: 0,
             successor: None,
             clock: LogClock::default(),
             stamp_base_index: Index::ZERO,

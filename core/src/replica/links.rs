@@ -35,11 +35,12 @@
 //!   ignored until the next handshake, but every vote that is counted was really sent.
 
 use super::{
-    Replica,
+    Replica, Role,
     timers::Timer,
     turn::{Effect, Turn},
 };
 use crate::{
+    capacity::Capacity,
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
@@ -97,6 +98,8 @@ struct Peer {
     went_down_at: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
+    /// The capacity in the latest `Hello`, with the disk that sent it.
+    capacity: Option<(DiskNonce, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
     /// because that is when operators need them.
     launch: Option<Box<Launch>>,
@@ -112,6 +115,7 @@ static UNKNOWN: Peer = Peer {
     lagged_at: Time::ZERO,
     went_down_at: None,
     level: None,
+    capacity: None,
     launch: None,
     status: None,
 };
@@ -258,6 +262,7 @@ impl Links {
         let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
+        peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
         if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
@@ -333,6 +338,11 @@ impl Links {
     pub(super) fn incarnation(&self, peer: NodeId) -> Option<Incarnation> {
         let Peer { voter, incarnations, .. } = self.peer(peer);
         incarnations.get(voter.as_ref()?).copied()
+    }
+
+    /// The capacity that `disk` has announced, if it was the last to use the link to `id`.
+    pub(super) fn capacity(&self, id: NodeId, disk: DiskNonce) -> Option<Capacity> {
+        self.peer(id).capacity.filter(|(sender, _)| *sender == disk).map(|(_, capacity)| capacity)
     }
 
     /// Whether the peer has announced a highest supported level below `level`.
@@ -439,6 +449,7 @@ impl Replica {
             complete: self.links.is_bootstrap_complete,
             genesis: self.links.genesis,
             answer: wants_answer,
+            capacity: self.options.capacity,
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
@@ -477,6 +488,9 @@ impl Replica {
             self.bootstrap(turn, None);
         }
         self.complete_bootstrap(turn, hello.complete);
+        if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {
+            self.update_capacities();
+        }
         if hello.answer {
             self.send_hello(turn, NodeSet::only(from), false);
         }

@@ -26,6 +26,7 @@
 //! | `lease` | heartbeat acknowledgements | leader leases for reads |
 //! | `epochs` | the first message of a later epoch | changes of the configuration |
 //! | `changes` | an operator's request | the leader's checks before a change |
+//! | `capacities` | `Hello` | put the memory limits of the voters into the log |
 //! | `learners` | `Standing` | disks without a vote: new disks that wait to become voters, and removed disks |
 //!
 //! The other files send nothing: `leader` (a leader's state), `log_clock`, `timers`, `choice` (what a new leader must
@@ -49,6 +50,7 @@
 
 pub mod admission;
 mod batch_delay;
+mod capacities;
 mod changes;
 pub mod choice;
 mod commit;

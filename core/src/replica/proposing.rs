@@ -41,6 +41,8 @@ enum Next {
     Start,
     /// A no-op above the recovered range, for index exclusivity.
     Gap,
+    /// The capacities of the voters.
+    Capacities,
     /// A change of the configuration.
     Change,
     /// A batch of client commands from the front of the queue.
@@ -112,6 +114,8 @@ impl Replica {
             None
         } else if leader.gap_until >= next {
             Some(Next::Gap)
+        } else if leader.pending_capacities.is_some() {
+            Some(Next::Capacities)
         } else if leader.pending_change.is_some() {
             Some(Next::Change)
         } else if self.batch_ready_at(leader, now).is_some_and(|at| at <= now) {
@@ -158,6 +162,12 @@ impl Replica {
                     self.propose(turn, start, false, None);
                 }
                 Next::Gap => self.propose(turn, Batch::noop(), false, None),
+                Next::Capacities => {
+                    let leader = self.role.leader_mut();
+                    leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
+                    let batch = Batch::capacities(leader.stamp(turn.now), &leader.capacities);
+                    self.propose(turn, batch, false, None);
+                }
                 Next::Change => {
                     let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
                     self.propose(turn, change, false, None);

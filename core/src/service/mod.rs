@@ -24,6 +24,7 @@ pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotEr
 use crate::{
     audit::AuditResult,
     caller::CallerRef,
+    capacity::Capacity,
     configuration::Configuration,
     ids::{Index, Revision},
     message::{AlarmKind, Refusal, Usage, Utilization},
@@ -172,6 +173,10 @@ count_methods! {
         /// Passes the settings that all members share. Called before any other method, and again between two batches
         /// when the settings change.
         fn configure(&mut self, _configuration: &Configuration) {}
+
+        /// Passes the capacity of the cluster, between two batches and before a snapshot's parts are restored. It comes
+        /// from the log, so [`Service::apply`] may depend on it. A [blank](Service::blank) service has none.
+        fn set_capacity(&mut self, _capacity: Option<Capacity>) {}
 
         /// The revision of the current state. It never decreases, and grows with every request that changes what
         /// clients can read. A service without revisions returns `Revision(0)`.

@@ -174,6 +174,11 @@ impl<S: Service> Restorer<S> {
         self.history.as_ref().map(|history| history.latest().draft())
     }
 
+    /// The part of the service that has been restored so far.
+    pub(crate) fn service(&self) -> &S {
+        self.machine.service()
+    }
+
     /// Restores the next bytes of the stream.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.stream.extend_from_slice(bytes);

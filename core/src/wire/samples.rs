@@ -71,6 +71,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         complete: true,
         genesis: u64::MAX,
         answer: true,
+        capacity: Some(crate::Capacity { quota_bytes: 1, service_bytes: 2, sessions: 3, reply_bytes: 4 }),
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
     let (request_id, commit_index) = ((incarnation, 77), Index(4));
@@ -327,6 +328,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         lag: Some(2),
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
+        quotas: [(NodeId(2), 1000)].into(),
         host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
     };
     all.push(ClientResponse::Report { tag, report: Box::new(report) });

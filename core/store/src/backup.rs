@@ -33,7 +33,7 @@ impl BackupFilter {
             let Some(part) = rest.get(..length) else { break };
             let is_kept = !core::mem::replace(&mut self.has_head, true)
                 || match classify_snapshot_part(part) {
-                    SnapshotPart::Session => false,
+                    SnapshotPart::Session | SnapshotPart::Capacities => false,
                     SnapshotPart::Service(part) => {
                         self.point = self.point.or_else(|| store::point_in(part));
                         !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))

@@ -244,6 +244,9 @@ pub enum ExecutionError {
     /// [`UnixTime::UNKNOWN`].
     #[error(fmt = time_too_old)]
     TimeTooOld(UnixTime),
+    /// The request would take the state far above the cluster's quota. Contains that quota in bytes.
+    #[error("the store is full: it would hold more than {0} bytes; delete keys, or see `ios doctor`")]
+    Full(u64),
 }
 
 fn time_too_old(oldest: &UnixTime, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -282,6 +285,7 @@ impl Codec<'_> for ExecutionError {
             ExecutionError::OverQuota(prefix, limit) => (10, prefix, *limit),
             ExecutionError::TooManyLeases(limit) => (11, b"", *limit),
             ExecutionError::TimeTooOld(oldest) => (12, b"", oldest.0),
+            ExecutionError::Full(quota) => (13, b"", *quota),
         };
         out.push(tag);
         push_bytes(out, key);
@@ -304,6 +308,7 @@ impl Codec<'_> for ExecutionError {
             10 => ExecutionError::OverQuota(key, number),
             11 => ExecutionError::TooManyLeases(number),
             12 => ExecutionError::TimeTooOld(UnixTime(number)),
+            13 => ExecutionError::Full(number),
             _ => return None,
         })
     }

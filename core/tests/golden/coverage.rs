@@ -26,7 +26,9 @@ names!(NOTES, Note {
     Admin { .. }, LimitReached(..), Timed { .. }
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.
-    Audit, AuditedRead, Denied
+    Audit, AuditedRead, Denied,
+    // The tests in `core/tests/capacities/` count this one.
+    Resized
 });
 
 names!(REASONS, Ignored {

@@ -173,6 +173,7 @@ impl From<ExecutionError> for Error {
             ExecutionError::TimeTooOld(_) => Error::with_text(OutOfRange, error.to_string()),
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
             ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
+            ExecutionError::Full(_) => NO_SPACE.at(Limit::MaxStateBytes),
             ExecutionError::OverQuota(..) | ExecutionError::TooManyLeases(_) => {
                 Error::beyond(ResourceExhausted, Limit::User, error)
             }

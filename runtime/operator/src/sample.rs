@@ -57,6 +57,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     let launches = [(NodeId(id), launch(id))].into();
     let client_addresses = nodes.iter().map(|node| (*node, endpoint(node.0))).collect();
     let mut report = Report {
+        quotas: Default::default(),
         status,
         client_addresses,
         queued: Utilization::default(),

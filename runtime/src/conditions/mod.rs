@@ -96,6 +96,7 @@ conditions! {
     CONNECTIONS_NEARLY_FULL = warning("connections-nearly-full", connections_nearly_full);
     LOG_NEARLY_FULL = warning("log-nearly-full", log_nearly_full);
     QUOTA_NEARLY_FULL = warning("quota-nearly-full", quota_nearly_full);
+    SMALLEST_MEMBER = warning("smallest-member", smallest_member);
     BACKUP_OVERDUE = warning("backup-overdue", backup_overdue);
     MANY_ELECTIONS = warning("many-elections", many_elections);
     TIME_IN_FUTURE = warning("time-in-future", time_in_future);
@@ -281,14 +282,39 @@ fn log_nearly_full(report: &Report) -> Option<String> {
 
 fn quota_exceeded(report: &Report) -> Option<String> {
     let state @ Utilization { used, limit } = report.usage.state;
-    let sentence = || format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}");
+    let sentence = || {
+        format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}{}", quota_origin(report))
+    };
     state.exceeds(100).then(sentence)
 }
 
 fn quota_nearly_full(report: &Report) -> Option<String> {
     let is_near_quota = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
     describe_first_matching(&[(report.usage.state, "bytes")], is_near_quota)
-        .map(|amount| format!("the store is nearly full: it holds {amount}"))
+        .map(|amount| format!("the store is nearly full: it holds {amount}{}", quota_origin(report)))
+}
+
+/// The voters whose memory sets the quota of the cluster. Empty if all have the same.
+pub fn smallest_voters(report: &Report) -> Vec<String> {
+    let (lowest, highest) = (report.quotas.values().min(), report.quotas.values().max());
+    let smallest = report.quotas.iter().filter(|(_, quota)| Some(*quota) == lowest && lowest != highest);
+    smallest.map(|(id, _)| id.to_string()).collect()
+}
+
+fn quota_origin(report: &Report) -> String {
+    let smallest = smallest_voters(report).join(" and ");
+    if smallest.is_empty() { smallest } else { format!("; the quota follows the memory of {smallest}") }
+}
+
+/// Machines of one type differ a little in their memory, so only a clear difference is reported.
+fn smallest_member(report: &Report) -> Option<String> {
+    let (id, quotas) = (report.status.node, &report.quotas);
+    let (own, lowest, highest) = (*quotas.get(&id)?, *quotas.values().min()?, *quotas.values().max()?);
+    (own == lowest && own < highest / 100 * WARN_PERCENT).then(|| {
+        format!(
+            "the memory of {id} limits the quota of the cluster to {own} bytes; another member could hold {highest}"
+        )
+    })
 }
 
 fn alarm(report: &Report) -> Option<String> {

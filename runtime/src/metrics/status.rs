@@ -40,7 +40,7 @@ const TABLE: &[Row] = &[
     ("ios_leases", |it| it.report.usage.leases, "Leases in the store"),
     ("ios_state_bytes", |it| it.report.usage.state.used, "Memory of all keys, values and leases"),
     ("ios_state_quota_bytes", |it| it.report.usage.state.limit,
-        "The quota `max_state_bytes`, above which this member refuses writes that add data; 0 if there is none"),
+        "The quota of the smallest voter, above which writes that add data are refused; 0 if there is none"),
     ("ios_history_bytes", |it| it.report.usage.history.used, "Memory of earlier versions of keys"),
     ("ios_history_limit_bytes", |it| it.report.usage.history.limit,
         "The size at which the oldest versions are compacted"),

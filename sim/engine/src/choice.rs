@@ -81,6 +81,8 @@ pub enum Stream {
     Drill,
     /// The error of a wall clock.
     WallClock,
+    /// The memory with which a member starts.
+    Capacity,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

@@ -95,6 +95,7 @@ fn peer(id: u8) -> Protocol {
         complete: false,
         genesis: 0,
         answer: true,
+        capacity: None,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
 }

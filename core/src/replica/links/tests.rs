@@ -22,6 +22,7 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
         complete: true,
         genesis: 0,
         answer: false,
+        capacity: None,
     }
 }
 

@@ -26,6 +26,7 @@
 //! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
 //! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
+//! The [capacity](crate::capacity) of the cluster may lower all three limits.
 //!
 //! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
 //! it. A session that predates authentication belongs to the first user who uses it. To all other users, the session
@@ -53,6 +54,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::{Batch, Command},
     caller::CallerRef,
+    capacity::{Capacities, Capacity},
     configuration::Configuration,
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
@@ -70,6 +72,7 @@ use bytes::Bytes;
 use core::num::NonZeroU64;
 use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The result of a command, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -132,6 +135,13 @@ pub struct Machine<S> {
     log_time: Time,
     stamp_filter: StampFilter,
     origin: Origin,
+    capacities: Capacities,
+    /// The lowest of `capacities`.
+    capacity: Capacity,
+    /// The hash of `capacities`; zero if there are none.
+    capacities_hash: u64,
+    /// The capacities, if the current snapshot has yet to return them.
+    captured_capacities: Option<Capacities>,
     /// Progress of the current snapshot.
     capture: SnapshotStage,
     /// The ids of ended sessions that the current snapshot has yet to return.
@@ -161,12 +171,15 @@ enum PartTag {
     Service = 3,
     Origin = 4,
     Ended = 5,
+    Capacities = 6,
 }
 
 /// The kind of a snapshot part.
 pub enum SnapshotPart<'a> {
     /// A session, or one of its replies.
     Session,
+    /// The capacities of the voters.
+    Capacities,
     /// A part of the service, with its bytes.
     Service(&'a [u8]),
     Other,
@@ -177,6 +190,7 @@ pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
     match part.split_first() {
         Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
         Some((tag, _)) if *tag == PartTag::Ended as u8 => SnapshotPart::Session,
+        Some((tag, _)) if *tag == PartTag::Capacities as u8 => SnapshotPart::Capacities,
         Some((tag, rest)) if *tag == PartTag::Service as u8 => SnapshotPart::Service(rest),
         _ => SnapshotPart::Other,
     }
@@ -193,6 +207,10 @@ impl<S: Service> Machine<S> {
             log_time: Time::ZERO,
             stamp_filter: StampFilter::ZERO,
             origin: Origin::Empty,
+            capacities: Capacities::default(),
+            capacity: Capacity::UNLIMITED,
+            capacities_hash: 0,
+            captured_capacities: None,
             capture: SnapshotStage::Idle,
             captured_ended: Vec::new(),
         }
@@ -205,6 +223,18 @@ impl<S: Service> Machine<S> {
 
     pub(crate) fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    pub(crate) fn capacities(&self) -> &Capacities {
+        &self.capacities
+    }
+
+    #[cold]
+    fn set_capacities(&mut self, capacities: Capacities) {
+        let lowest = capacities.lowest();
+        self.service.set_capacity(lowest);
+        self.capacities_hash = lowest.map_or(0, |_| xxh3_64(&capacities.encode()));
+        (self.capacity, self.capacities) = (lowest.unwrap_or(Capacity::UNLIMITED), capacities);
     }
 
     /// Applies the replicated settings to the next batches.
@@ -239,6 +269,10 @@ impl<S: Service> Machine<S> {
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
             self.service.set_time_of_day(UnixTime::from_nanos(unix_ns));
+        }
+        if let Some(capacities) = batch.as_capacities() {
+            Output::put_note(out, Note::Resized { batch: batch.clone() });
+            self.set_capacities(capacities);
         }
         let Some(stamp) = batch.stamp() else { return };
         if self.stamp_filter.counts(index, &stamp) {
@@ -355,7 +389,7 @@ impl<S: Service> Machine<S> {
     fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
         let user_sessions =
             owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
-        if user_sessions + self.sessions.len() >= self.limits.sessions {
+        if user_sessions + self.sessions.len() >= self.limits.sessions.min(self.capacity.sessions as usize) {
             Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }
@@ -367,6 +401,7 @@ impl<S: Service> Machine<S> {
     fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
         let work_before = self.service.work();
+        let reply_bytes = self.capacity.reply_bytes as usize;
         let answer = self.sessions.with_replies(id, self.log_time, |session, cached_bytes| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
@@ -376,7 +411,7 @@ impl<S: Service> Machine<S> {
                     out.push(Output::Note(Note::Repeated { session: id, sequence }));
                     replies.repeat(position, kept)
                 }
-                Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes => {
+                Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes.min(reply_bytes) => {
                     Output::put_limit(out, Limit::BatchReplyBytes);
                     CommandResult::Overloaded
                 }
@@ -392,7 +427,7 @@ impl<S: Service> Machine<S> {
                     if let Some(what) = self.service.describe(payload, reply) {
                         out.push(Output::Note(Note::Audit { index, caller: caller.to_caller(), what: what.into() }));
                     }
-                    let room = self.limits.cached_reply_bytes - cached_bytes;
+                    let room = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
                     session.insert(sequence, revision, reply, room, |brief| {
                         Output::put_limit(out, Limit::CachedReplyBytes);
                         self.service.write_brief_reply(reply, brief);
@@ -456,7 +491,7 @@ impl<S: Service> Machine<S> {
     /// whatever the state's size.
     pub fn state_hash(&self) -> u64 {
         let state = hash_state(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
-        self.origin.hash_with(self.stamp_filter.hash_with(state))
+        self.origin.hash_with(self.stamp_filter.hash_with(state ^ self.capacities_hash))
     }
 
     /// Number of open sessions.
@@ -480,6 +515,7 @@ impl<S: Service> Machine<S> {
     pub fn snapshot_begin(&mut self) {
         self.sessions.snapshot_begin();
         self.captured_ended = self.sessions.ended.ids().collect();
+        self.captured_capacities = Some(self.capacities.clone()).filter(|capacities| !capacities.0.is_empty());
         self.service.snapshot_begin();
         self.capture = SnapshotStage::Sessions;
         if self.origin != Origin::Empty {
@@ -498,6 +534,12 @@ impl<S: Service> Machine<S> {
                 Captured::Taken
             }
             SnapshotStage::Sessions => {
+                if let Some(capacities) = self.captured_capacities.take() {
+                    part.push(PartTag::Capacities as u8);
+                    part.extend(capacities.encode());
+                    self.capture = SnapshotStage::Sessions;
+                    return Captured::Taken;
+                }
                 if let Some(id) = self.captured_ended.pop() {
                     part.push(PartTag::Ended as u8);
                     push_words(part, [id.index.0, u64::from(id.position)]);
@@ -546,6 +588,7 @@ impl<S: Service> Machine<S> {
     pub fn snapshot_end(&mut self) {
         self.sessions.snapshot_end();
         self.captured_ended.clear();
+        self.captured_capacities = None;
         self.service.snapshot_end();
         self.capture = SnapshotStage::Idle;
     }
@@ -565,6 +608,7 @@ impl<S: Service> Machine<S> {
     /// (see [`Origin::Waiting`]). All sessions are ended.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
+        self.service.set_capacity(None);
         let highest_session_index = match self.origin {
             Origin::Waiting { highest } => highest,
             origin => origin.session_index(self.applied).0,
@@ -615,6 +659,9 @@ impl<S: Service> Machine<S> {
                 Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),
                 _ => false,
             },
+            tag if tag == PartTag::Capacities as u8 => {
+                Capacities::decode(rest).map(|it| self.set_capacities(it)).is_some()
+            }
             tag if tag == PartTag::Service as u8 => self.service.restore(rest),
             _ => false,
         }

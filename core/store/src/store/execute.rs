@@ -3,9 +3,10 @@
 
 use super::{
     ALARMS_MAX, Entry, Store,
+    capacity::Footprint,
     history::{FREED_BYTES_PER_REQUEST, Position, ReadView},
     key::{Key, change_work},
-    leases::{Expiry, TTL_MAX, TTL_MIN},
+    leases::{Expiry, LEASE_BYTES, TTL_MAX, TTL_MIN},
     read::Pagination,
 };
 use crate::{
@@ -49,7 +50,9 @@ impl Store {
             is_large: false,
         };
         let mut writer = Writer::new(reply, &self.work_limits, meter);
+        let before = self.footprint();
         let result = self.run(&mut execution, List::new(request), &mut writer);
+        let result = result.and_then(|()| self.check_ceiling(before, self.footprint()));
         if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
             self.undo(start);
             writer.refuse(&error);
@@ -64,7 +67,7 @@ impl Store {
         if self.history.end() != start {
             self.revision = revision;
             self.count_authors(start);
-            self.history.trim(self.history_bytes, revision);
+            self.history.trim(self.history_bytes_max(), revision);
         }
         self.stamps.authors.collect(self.history.compacted());
         self.free_compacted(added_bytes + FREED_BYTES_PER_REQUEST);
@@ -338,6 +341,9 @@ impl Store {
             return Err(ExecutionError::LeaseExists(lease));
         }
         self.users.check_lease_limit(execution.at.caller)?;
+        // A rollback would not remove the lease.
+        let before = self.footprint();
+        self.check_ceiling(before, Footprint { reserved: before.reserved + LEASE_BYTES, ..before })?;
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });

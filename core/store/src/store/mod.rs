@@ -3,6 +3,7 @@
 //! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
 
 mod authors;
+mod capacity;
 mod changes;
 mod cost;
 mod deletions;
@@ -24,6 +25,7 @@ mod table;
 mod undo;
 mod users;
 
+pub use capacity::{memory_for_quota, service_bytes_for_quota};
 pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 pub(crate) use stream::point_in;
@@ -38,7 +40,7 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, UnixTime,
+    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -62,6 +64,7 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
     /// requests that add data are refused, except within a [reserve for locks](quota).
+    /// Once the log has set the cluster's [`Capacity`], its quota replaces this one.
     pub quota_bytes: u64,
     /// How much compacted history stays in memory, for reads and watches that began before the compaction. Such a read
     /// fails only if more than this many bytes were written and compacted since the read began. If the cluster's
@@ -108,6 +111,7 @@ pub struct Store {
     meter: Meter,
     /// The history is compacted when it exceeds this many bytes. All members have the same setting.
     history_bytes: u64,
+    capacity: Option<Capacity>,
     revision: Revision,
     /// Log time of the last batch.
     log_time: Time,
@@ -180,6 +184,7 @@ impl Store {
             work_limits,
             meter: Meter::default(),
             history_bytes: DEFAULT_HISTORY_BYTES,
+            capacity: None,
             revision: Revision(1),
             log_time: Time::ZERO,
             entries: Entries::default(),
@@ -299,6 +304,11 @@ impl Service for Store {
         self.history_bytes = configuration.history_bytes();
     }
 
+    fn set_capacity(&mut self, capacity: Option<Capacity>) {
+        self.capacity = capacity;
+        self.users.limit_tokens(capacity.map(|_| self.table_bytes_max()));
+    }
+
     fn time_of_day(&self) -> Option<UnixTime> {
         Some(self.stamps.now)
     }
@@ -412,7 +422,7 @@ impl Service for Store {
     fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
         // `check_growth` evaluates the write's conditions, so its timing could leak values. That check is therefore
         // skipped for an unauthorized write, which is denied later anyway.
-        if self.bytes() <= self.limits.quota_bytes || self.authorize(caller, Action::Request(request)).is_err() {
+        if self.bytes() <= self.quota_bytes() || self.authorize(caller, Action::Request(request)).is_err() {
             return Ok(());
         }
         self.check_growth(List::new(request))
@@ -443,10 +453,10 @@ impl Service for Store {
     }
 
     fn usage(&self) -> Usage {
-        let quota = if self.limits.quota_bytes == u64::MAX { 0 } else { self.limits.quota_bytes };
+        let quota = if self.quota_bytes() == u64::MAX { 0 } else { self.quota_bytes() };
         Usage {
             state: Utilization { used: self.bytes(), limit: quota },
-            history: Utilization { used: self.history.bytes(), limit: self.history_bytes },
+            history: Utilization { used: self.history.bytes(), limit: self.history_bytes_max() },
             keys: self.len() as u64,
             leases: self.leases.count() as u64,
             alarms: self.alarms.iter().copied().collect(),

@@ -8,11 +8,10 @@
 //!   allowance, the reserve. The rest of the state does not count against the reserve, because concurrent writes can
 //!   push the state far over the quota, and would then leave no room for locks.
 //!
-//! A request is checked against the state at admission, but may be executed on a different state. So the first two
-//! kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
-//! transaction is counted, and space freed by deletions is not subtracted.
+//! A request is checked against the state at admission, but may be executed on a different state. The
+//! [ceiling](super::capacity) bounds the growth that results.
 
-use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, history::ReadView, leases::LEASE_BYTES};
+use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, capacity::reserve, history::ReadView, leases::LEASE_BYTES};
 use crate::{List, Operation, Put, PutLease, WorkLimits, reply::Writer};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, message::AlarmKind, service::RequestError};
@@ -22,11 +21,6 @@ const SLACK_BYTES: u64 = 64;
 /// An entry may use the reserve only if its key and value total at most this many bytes. A lock fits; a Kubernetes
 /// event does not.
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
-/// The reserve is a sixteenth of the quota, and at least this many bytes.
-const RESERVE_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling is above the quota by 25% or by this many bytes, whichever is more. The constant equals the default
-/// size of a leader's queue of admitted requests.
-const HEADROOM_BYTES_MIN: u64 = 64 << 20;
 /// Only this many keys of a deletion are counted toward the space that it frees. This keeps the admission check fast.
 const DELETED_KEYS_MAX: usize = 128;
 
@@ -42,47 +36,23 @@ struct Growth {
 impl Store {
     /// Refuses a request that would grow the state too much. Must be called only while the store is over its quota.
     pub(super) fn check_growth(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
-        let quota = self.limits.quota_bytes;
-        let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
+        let quota = self.quota_bytes();
         let mut growth = Growth::default();
         // No fair queue has ordered this request yet, so it gets little work.
         let limits = WorkLimits { request_work: self.work_limits.request_work / 10, ..self.work_limits };
         self.metered(|meter| {
-            self.estimate_growth(
-                operations,
-                is_below_ceiling,
-                &mut growth,
-                &mut Writer::new(&mut Vec::new(), &limits, meter),
-            )
+            self.estimate_growth(operations, &mut growth, &mut Writer::new(&mut Vec::new(), &limits, meter))
         });
-        let allowance = if is_below_ceiling { growth.freed_bytes + SLACK_BYTES } else { 0 };
-        let fits_reserve = self.reserve_used() + growth.reserved_bytes <= (quota / 16).max(RESERVE_BYTES_MIN);
+        let allowance = growth.freed_bytes + SLACK_BYTES;
+        let fits_reserve = self.footprint().reserved + growth.reserved_bytes <= reserve(quota);
         let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };
         if added_bytes > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }
 
-    /// Bytes of the reserve that are in use: all leases, and the short keys that have a lease.
-    fn reserve_used(&self) -> u64 {
-        self.leases.bytes() + self.reserved_bytes
-    }
-
-    /// Adds the effect of `operations` to `growth`. Below the ceiling, only the branch of a transaction that the
-    /// current state selects is counted. Above the ceiling, both branches are counted. `writer` limits the number of
-    /// keys that the transaction's conditions may visit.
-    fn estimate_growth(
-        &self,
-        operations: List<'_, Operation<'_>>,
-        is_below_ceiling: bool,
-        growth: &mut Growth,
-        writer: &mut Writer<'_>,
-    ) {
+    /// Adds the effect of `operations` to `growth`. Only the branch of a transaction that the current state selects is
+    /// counted. `writer` limits the number of keys that the transaction's conditions may visit.
+    fn estimate_growth(&self, operations: List<'_, Operation<'_>>, growth: &mut Growth, writer: &mut Writer<'_>) {
         for operation in operations.items() {
-            if !is_below_ceiling && let Operation::Put(Put { key, lease: PutLease::To(LeaseId::NONE), .. }) = operation
-            {
-                // Detaching a key from its lease counts as growth. Otherwise a client could grow the state endlessly,
-                // by creating keys in the reserve and then detaching them to make room for more.
-                growth.added_bytes += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
-            }
             match operation {
                 Operation::Put(Put { key, value: Some(value), lease, .. }) => match self.entries.get(key) {
                     Some(entry) => growth.resize(entry.value.len(), value.len()),
@@ -101,10 +71,10 @@ impl Store {
                     growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let succeeded = self.all_hold(compares, writer).ok().filter(|_| is_below_ceiling);
+                    let succeeded = self.all_hold(compares, writer).ok();
                     for (branch, condition) in [(then, true), (otherwise, false)] {
                         if succeeded.is_none_or(|succeeded| succeeded == condition) {
-                            self.estimate_growth(branch, is_below_ceiling, growth, writer);
+                            self.estimate_growth(branch, growth, writer);
                         }
                     }
                 }

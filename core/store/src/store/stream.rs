@@ -139,10 +139,11 @@ impl Store {
         let (Point { position, time, revision: revision_before }, mut bytes) = (self.stream_end(), Vec::new());
         self.stamps.unpack(self.stamps.current()).author.encode(&mut bytes);
         change.encode(&mut bytes);
+        let bytes_max = ROW_BYTES_MAX.min(self.history_bytes / 4).min(self.table_bytes_max());
         let Stream { state, rows, .. } = &mut self.stream;
         rows.set(position, Some(Row { number: state.next_row, time, revision_before, revision, bytes }));
         state.next_row += 1;
-        while (rows.bytes + rows.len() * ROW_OVERHEAD_BYTES) as u64 > ROW_BYTES_MAX.min(self.history_bytes / 4)
+        while (rows.bytes + rows.len() * ROW_OVERHEAD_BYTES) as u64 > bytes_max
             && let Some(&oldest) = rows.keys().next()
         {
             rows.set(oldest, None);

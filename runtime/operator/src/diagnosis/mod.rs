@@ -104,6 +104,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::CONNECTIONS_NEARLY_FULL, remedies::connections),
     Local(&conditions::LOG_NEARLY_FULL, remedies::long_log),
     Local(&conditions::QUOTA_NEARLY_FULL, remedies::quota),
+    Local(&conditions::SMALLEST_MEMBER, remedies::smallest_member),
     Local(&conditions::MANY_ELECTIONS, remedies::many_elections),
     Local(&conditions::BACKUP_OVERDUE, remedies::backup_overdue),
     Local(&conditions::TIME_IN_FUTURE, remedies::time_in_future),

@@ -7,7 +7,7 @@ use super::{
 use crate::members::leader_of;
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::message::{Report, Role, Storage};
-use iosdb_server::conditions::unreachable_peers;
+use iosdb_server::conditions::{smallest_voters, unreachable_peers};
 
 const RECOVERS: &str = "the member recovers automatically";
 
@@ -180,8 +180,15 @@ pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn quota(subject: &Subject<'_>) -> Advice {
+    let smallest = smallest_voters(subject.report).join(" and ");
+    let members = if smallest.is_empty() { "each member in turn" } else { &smallest };
+    format!("delete keys (`ios delete --prefix PREFIX`), or restart {members} with more `memory` or `max_state_bytes`")
+        .into()
+}
+
+pub(super) fn smallest_member(subject: &Subject<'_>) -> Advice {
     let file = subject.config_file();
-    format!("delete keys (`ios delete --prefix PREFIX`), or raise `max_state_bytes` in {file} and restart the member")
+    format!("give it as much memory as the others, check `memory` and `max_state_bytes` in {file}, and restart it")
         .into()
 }
 

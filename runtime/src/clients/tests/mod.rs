@@ -160,6 +160,7 @@ impl Fixture {
         latencies.reads.record(Span::micros(1500));
         let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
         let report = Report {
+            quotas: Default::default(),
             status: self.status.clone(),
             client_addresses: BTreeMap::new(),
             queued: Utilization { used: 6, limit: 10 },

@@ -134,6 +134,7 @@ fn hello(node: NodeId) -> PeerMessage {
         complete: false,
         genesis: 7,
         answer: false,
+        capacity: None,
     }))
 }
 

@@ -109,11 +109,11 @@ kinds! {
         LeasePage UndoPlan
     };
     // `Malformed` is not a goal: a member refuses a malformed request before proposing it, so the store never executes
-    // one.
+    // one. `Full` needs megabytes above the quota.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
         TimeTooOld
-    } never { Malformed OverQuota TooManyLeases };
+    } never { Malformed OverQuota TooManyLeases Full };
     // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
     // `Report::Leader` covers it instead.
     ClaimKind { Lock Election Semaphore Lease Contender };
@@ -130,8 +130,8 @@ kinds! {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
     // `Divergence` and `State` are not goals: a leader whose state has diverged stops only if so many members differ
-    // from it that no majority can agree with it.
-    Fault { Disk Refused Removed } never { Divergence State };
+    // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
+    Fault { Disk Refused Removed } never { Divergence State TooSmall };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };
     Participant { Redirect Forward Refer };

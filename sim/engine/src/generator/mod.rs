@@ -263,6 +263,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
     let upgrade_draw = &mut Draw::substream(seed, Substream::Upgrades);
     (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
+    scenario.cluster.capacities = upgrade_draw.coin();
     limits::keep_snapshots_short(&mut scenario);
     match draw.range(0, 7) {
         0 if !calm => faults_at_points(draw, &mut scenario),
@@ -632,6 +633,7 @@ pub(super) mod tests {
         "replace n",
         "upgrades=on",
         "wall_clocks=on",
+        "capacities=on",
         "level=2",
         "users=on",
         "spares=",

@@ -347,6 +347,7 @@ impl EventKind {
             | Note::Audit { .. }
             | Note::AuditedRead { .. }
             | Note::Timed { .. }
+            | Note::Resized { .. }
             | Note::Denied { .. }
             | Note::Whole => return None,
         })

@@ -224,6 +224,7 @@ record! { Cluster {
     "restored" => restored;
     "upgrades" => upgrades;
     "wall_clocks" => wall_clocks;
+    "capacities" => capacities;
     "client_retry" => client_retry;
     "client_deadline" => client_deadline;
     "before_force" => suggest_election_after;

@@ -161,6 +161,8 @@ pub struct Cluster {
     /// Whether members know the time of day. Their wall clocks differ from each other, and may jump. Changes then have
     /// times and authors.
     pub wall_clocks: bool,
+    /// Whether members announce a capacity, which is drawn again at each start.
+    pub capacities: bool,
     /// The local settings of every member.
     pub options: Options,
     pub store_limits: WorkLimits,
@@ -232,6 +234,7 @@ impl Default for Cluster {
             restored: false,
             upgrades: false,
             wall_clocks: false,
+            capacities: false,
             options: Options {
                 // Simulated disks are in memory, and segments are small so that a run fills several of them.
                 journal: JournalOptions {

@@ -29,6 +29,12 @@ impl Entry {
 }
 
 impl State {
+    /// The bytes that the smallest voter has left for the history.
+    pub fn history_room(&self) -> u64 {
+        let smallest = self.capacities.values().map(|capacity| capacity.service_bytes).min();
+        smallest.map_or(u64::MAX, |bytes| bytes.saturating_sub(self.bytes()).max(bytes / 16))
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.entries.0.iter().map(|entry| entry.bytes()).sum::<u64>() + LEASE_BYTES * self.leases.len() as u64
     }
@@ -37,7 +43,8 @@ impl State {
 impl StoreModel {
     /// The refusal that a write must get from a member in this state, if any.
     pub fn refusal(&self, state: &State, request: &[u8]) -> Option<Refusal> {
-        let (operations, limit) = (List::new(request), self.quota_bytes);
+        let smallest = state.capacities.values().map(|capacity| capacity.quota_bytes).min();
+        let (operations, limit) = (List::new(request), smallest.unwrap_or(self.quota_bytes));
         if let Some(Some(Operation::Sizes(_))) = operations.into_iter().next() {
             return Some(Refusal::Invalid("a size query must be sent as a read".to_owned()));
         }

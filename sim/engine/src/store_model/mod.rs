@@ -19,7 +19,9 @@ pub use random_requests::{RandomRequests, is_random_key, random_key};
 pub use users::Users;
 
 use execution::Execution;
-use iosdb_core::{CallerRef, Index, LeaseId, Revision, Span, Time, UnixTime, message::Alarm, service::Service};
+use iosdb_core::{
+    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Span, Time, UnixTime, message::Alarm, service::Service,
+};
 use iosdb_store::{
     Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
 };
@@ -81,6 +83,7 @@ pub struct State {
     next_lease_id: Option<u64>,
     pub alarms: BTreeSet<Alarm>,
     pub users: Rc<Users>,
+    capacities: Rc<BTreeMap<NodeId, Capacity>>,
 }
 
 #[derive(Clone, Debug)]
@@ -239,6 +242,10 @@ impl StoreModel {
         self.state.next_lease_id = Some(first);
     }
 
+    pub fn set_capacities(&mut self, capacities: BTreeMap<NodeId, Capacity>) {
+        self.state.capacities = Rc::new(capacities);
+    }
+
     /// Begins a batch that has a log time. Expired leases end, the earliest first, each at a revision of its own.
     pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
         (self.state.log_time, self.history_bytes_max) = (log_time, history_bytes_max);
@@ -307,8 +314,9 @@ impl StoreModel {
             self.stamps.insert(self.state.revision, self.state.stamp);
             self.copies.insert(self.state.revision, self.state.entries.clone());
         }
+        let history_bytes_max = self.history_bytes_max.min(self.state.history_room());
         while let Some(&(revision, bytes)) = self.history.front() {
-            let is_history_full = has_changes && self.history_bytes > self.history_bytes_max;
+            let is_history_full = has_changes && self.history_bytes > history_bytes_max;
             if revision >= self.state.oldest && !(is_history_full && revision < self.state.revision) {
                 break;
             }

@@ -81,6 +81,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.configure(configuration));
         }
 
+        fn set_capacity(&mut self, capacity: Option<iosdb_core::Capacity>) {
+            delegate!(self, service => service.set_capacity(capacity));
+        }
+
         fn revision(&self) -> Revision {
             delegate!(self, service => service.revision())
         }

@@ -70,7 +70,7 @@ impl World {
         self.outcome.checks.count(Oracle::Audit);
         let files = process.disk.files().expect("a simulated disk can be listed");
         let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
-        let result = node.audit(&files).and_then(|()| audit_report(node, ghost, &config.options));
+        let result = node.audit(&files).and_then(|()| audit_report(node, ghost, &self.model_check, &config.options));
         match result.and_then(|()| audit_offered_snapshot(node, &self.model_check)) {
             Ok(()) => self.check_requested_changes(id),
             Err(problem) => self.report_violation(Oracle::Audit, format!("{id}: {problem}")),
@@ -79,7 +79,7 @@ impl World {
 }
 
 /// Compares the figures that a member reports to operators with what the ghost knows.
-fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> AuditResult {
+fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck, options: &Options) -> AuditResult {
     let Report { status, queued, kept, kept_bytes, lag, usage, .. } = node.report();
     if let Some(executed) = ghost.outcome(status.applied) {
         audit::compare("reported state hash", status.state_hash, executed.state_hash)?;
@@ -98,7 +98,8 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
     }
     let Some(store) = node.service().store() else { return Ok(()) };
     let history_bytes = ghost.epochs().range_at_index(status.applied.next()).draft.history_bytes;
-    audit::compare("limit of the history", usage.history.limit, history_bytes)?;
+    let state = model_check.states_during((status.applied, status.applied)).next().expect("a member has a state");
+    audit::compare("limit of the history", usage.history.limit, history_bytes.min(state.history_room()))?;
     audit::compare("reported sizes", (usage.state.used, usage.history.used), (store.size(), store.history_size()))?;
     audit::compare("reported keys", usage.keys, store.iter().count() as u64)?;
     audit::compare("reported revision", status.revision, store.revision())

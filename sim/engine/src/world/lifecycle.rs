@@ -223,6 +223,7 @@ impl World {
     /// result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
+        let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
         let service = self.empty_service();
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
@@ -232,6 +233,7 @@ impl World {
         loop {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
             config.options.level = process.level;
+            config.options.capacity = capacity;
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,

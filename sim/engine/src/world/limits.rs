@@ -3,6 +3,7 @@
 
 use super::World;
 use crate::{
+    choice::Stream,
     coverage::{
         lowered::{self, Cost, LOWERED},
         sometimes,
@@ -10,7 +11,7 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{
-    ConnectionId, Limit, Limits, NodeId,
+    Capacity, ConnectionId, Limit, Limits, NodeId,
     message::{Body, ClientRequest, ClientResponse},
     service::Service,
 };
@@ -24,6 +25,21 @@ impl World {
         let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
+    }
+
+    /// The capacity with which a member starts. It varies the limits that the scenario has lowered. A new disk gets the
+    /// largest quota, because liveness may depend on its promotion.
+    pub(super) fn draw_capacity(&mut self, id: NodeId) -> Capacity {
+        let (cluster, process) = (&self.scenario.cluster, &self.processes[usize::from(id.0)]);
+        let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
+        let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);
+        let capacity = Capacity {
+            quota_bytes: raise(cluster.quota_bytes, if self.model_check.new_disks.contains(id) { 4 } else { quarters }),
+            service_bytes: raise(cluster.history_bytes, quarters),
+            ..Capacity::UNLIMITED
+        };
+        self.model_check.announced.push((id, capacity));
+        capacity
     }
 
     /// Called when a member reports that it has reached a limit. The time bounds of the availability oracle assume the

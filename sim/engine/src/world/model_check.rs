@@ -19,8 +19,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Caller, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId, Time,
-    UnixTime,
+    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, NodeSet, Note, Output, Revision, Sequence,
+    SessionId, Time, UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Refusal, RequestKey},
     rights::Action,
@@ -42,6 +42,10 @@ pub struct ModelCheck {
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
     /// For each batch, the leader's time of day when the batch was first proposed.
     pub proposal_times: BTreeMap<Digest, UnixTime>,
+    /// Every capacity with which a member has started.
+    pub announced: Vec<(NodeId, Capacity)>,
+    /// The members that have joined with a new disk.
+    pub new_disks: NodeSet,
 }
 
 #[derive(Debug)]
@@ -81,6 +85,8 @@ impl ModelCheck {
             undo_scopes: BTreeMap::new(),
             reads: BTreeMap::new(),
             proposal_times: BTreeMap::new(),
+            announced: Vec::new(),
+            new_disks: NodeSet::EMPTY,
         }
     }
 
@@ -191,14 +197,18 @@ impl World {
 
     /// Executes in the model the batches that member `id` is the first to execute.
     fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
-        let (mut requests, mut timed_batch) = (Vec::new(), None);
+        let (mut requests, mut timed_batch, mut capacities) = (Vec::new(), None, None);
         for output in outputs {
             match *output {
                 Output::Note(Note::Executed { position, session, sequence, .. }) => {
                     requests.push((position, (session, sequence)));
                 }
                 Output::Note(Note::Timed { ref batch }) => timed_batch = Some(batch),
+                Output::Note(Note::Resized { ref batch }) => capacities = batch.as_capacities(),
                 Output::Note(Note::Applied { index, digest, log_time, .. }) => {
+                    if let Some(capacities) = capacities.take().filter(|_| index > self.model_check.last_index()) {
+                        self.execute_capacities(index, capacities.0)?;
+                    }
                     if index > self.model_check.last_index() {
                         self.execute_batch(id, index, (digest, log_time, timed_batch), &requests)?;
                     }
@@ -209,6 +219,17 @@ impl World {
             }
         }
         self.record_changes();
+        Ok(())
+    }
+
+    fn execute_capacities(&mut self, index: Index, capacities: BTreeMap<NodeId, Capacity>) -> Result<(), String> {
+        let voters = self.ghost().epochs().range_at_index(index).draft.members.clone();
+        for (id, capacity) in &capacities {
+            if !voters.contains(id) || !self.model_check.announced.contains(&(*id, *capacity)) {
+                return Err(format!("executes {capacity:?} for {id} at {index}, which no such voter has announced"));
+            }
+        }
+        self.model_check.model.set_capacities(capacities);
         Ok(())
     }
 

@@ -66,6 +66,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::Audit { .. }
         | Note::AuditedRead { .. }
         | Note::Timed { .. }
+        | Note::Resized { .. }
         | Note::Denied { .. }
         | Note::StateDiffers { .. } => {
             return None;

@@ -472,6 +472,7 @@ fn detects_failed_encoding_round_trip() {
             complete: false,
             genesis: 1,
             answer: true,
+            capacity: None,
         };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });

@@ -1,10 +1,10 @@
 //! Tests of the quota and of alarms.
 //!
 //! The *reserve* is a separate allowance for leases and for short keys with a lease. The *ceiling* is a size above the
-//! quota (here by 64 MiB), beyond which admission is stricter. `core/store/src/store/quota.rs` has the rules.
+//! quota (here by 2 MiB), beyond which execution fails. `core/store/src/store/quota.rs` has the rules.
 
 use super::*;
-use iosdb_core::message::AlarmKind;
+use iosdb_core::{Capacity, message::AlarmKind};
 
 const QUOTA: u64 = 1000;
 const FULL: Result<(), RequestError> = Err(RequestError::Full { limit: QUOTA });
@@ -74,27 +74,30 @@ fn reserve_is_bounded_and_reclaimed() {
     assert_eq!((admit(&harness, &[GRANT]), harness.store.reserved_bytes), (Ok(()), 0));
 }
 
-#[test]
-fn above_the_ceiling_a_request_is_admitted_only_if_it_fits_the_reserve_or_cannot_grow_the_state() {
-    let harness = full_store(65);
-    let delete = Operation::delete(b"j\0");
-    assert_eq!(admit(&harness, &[put(b"n", b"10")]), FULL);
-    assert_eq!(admit(&harness, &[delete, put(b"renamed", b"")]), FULL);
-    assert_eq!(admit_branches(&harness, delete, put(b"new", b"")), FULL);
-    for allowed in [delete, put(b"n", b"8"), GRANT] {
-        assert_eq!(admit(&harness, &[allowed]), Ok(()), "{allowed:?}");
-    }
+/// Executes a request without admission. Returns whether it fails at the ceiling.
+fn hits_ceiling(store: &mut Store, operations: &[Operation<'_>]) -> bool {
+    let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let (mut reply, bytes) = (Vec::new(), store.bytes());
+    store.apply(&at, &encode_list(operations), &mut reply);
+    let is_full = reply[1..] == encode_list(&[ExecutionError::Full(QUOTA)])[..];
+    assert!(!is_full || store.bytes() == bytes);
+    is_full
 }
 
 #[test]
-fn above_the_ceiling_a_key_cannot_leave_the_reserve_by_losing_its_lease() {
-    for (megabytes, verdict) in [(1, Ok(())), (65, FULL)] {
-        let mut harness = full_store(megabytes);
-        let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        let attach = Operation::put_with_lease(b"k", b"v", LEASE);
-        harness.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
-        assert_eq!((admit(&harness, &[put(b"k", b"v")]), admit(&harness, &[attach])), (verdict, Ok(())));
+fn above_the_ceiling_only_the_reserve_grows() {
+    let store = &mut full_store(4).store;
+    store.set_capacity(Some(Capacity { quota_bytes: QUOTA, ..Capacity::UNLIMITED }));
+    let (lock, detach) = (Operation::put_with_lease(b"k", b"v", LEASE), put(b"k", b"v"));
+    for allowed in [Operation::delete(b"j\0"), put(b"n", b"8"), GRANT, lock] {
+        assert!(!hits_ceiling(store, &[allowed]), "{allowed:?}");
     }
+    for growth in [put(b"n", b"10"), put(b"new", b""), detach] {
+        assert!(hits_ceiling(store, &[growth]), "{growth:?}");
+    }
+    let grant = |id| Operation::Grant { lease: LeaseId(id), ttl: Span::secs(60) };
+    assert!((100..2000).any(|id| hits_ceiling(store, &[grant(id)])), "the reserve is bounded");
+    assert!(!hits_ceiling(store, &[Operation::Revoke { lease: LEASE }]));
 }
 
 #[test]

@@ -89,6 +89,10 @@ impl Users {
         self.tokens.next_expiry()
     }
 
+    pub fn limit_tokens(&mut self, bytes_max: Option<u64>) {
+        self.tokens.bytes_max = bytes_max;
+    }
+
     pub fn forget_tokens(&mut self) {
         self.tokens.clear();
     }

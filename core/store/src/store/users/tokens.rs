@@ -12,9 +12,11 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Maximum tokens per user. At the limit, a new token evicts the user's oldest one. The limit is high, because etcd
-/// clients log in for every stream.
-const TOKENS_OF_USER_MAX: usize = 16_384;
+/// A user may hold a quarter of all tokens. At the limit, a new token evicts the user's oldest one. The limit is high,
+/// because etcd clients log in for every stream.
+const USER_DIVISOR: usize = 4;
+/// The memory of a token with its indexes.
+const TOKEN_BYTES: u64 = 300;
 /// Once all users together have this many tokens, the per-user limit drops to [`TOKENS_OF_USER_MIN`]. The total can
 /// still grow beyond this number, because a login never evicts another user's token.
 const TOKENS_MAX: usize = 65_536;
@@ -36,13 +38,16 @@ pub(super) struct Token {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tokens {
     pub table: Table<TokenHash, Token, TOKEN>,
+    /// Lowers [`TOKENS_MAX`] to the capacity of the cluster.
+    pub bytes_max: Option<u64>,
     by_end: BTreeSet<(Time, TokenHash)>,
     by_user: BTreeMap<String, BTreeSet<(Time, TokenHash)>>,
 }
 
 impl Tokens {
     pub fn issue(&mut self, hash: TokenHash, token: Token) {
-        let limit = if self.table.len() < TOKENS_MAX { TOKENS_OF_USER_MAX } else { TOKENS_OF_USER_MIN };
+        let total = self.bytes_max.map_or(TOKENS_MAX, |bytes| (bytes / TOKEN_BYTES).min(TOKENS_MAX as u64) as usize);
+        let limit = TOKENS_OF_USER_MIN.max(if self.table.len() < total { total / USER_DIVISOR } else { 0 });
         let user_tokens = self.by_user.get(&token.user).filter(|user_tokens| user_tokens.len() >= limit);
         if let Some(&(_, oldest)) = user_tokens.and_then(BTreeSet::first) {
             self.remove(oldest);

@@ -68,6 +68,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
             complete: false,
             genesis: 0,
             answer: true,
+            capacity: None,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "sends as incarnation 2") }

@@ -94,7 +94,17 @@ fn with_replaced_disk() -> Fixture {
     test.opens(N2, View::ZERO, 1);
     let (nonce, incarnation) = (DiskNonce(7), Incarnation(0));
     let (levels, bootstrapped, complete) = ((1, 1), None, true);
-    let hello = Hello { levels, node: N2, nonce, incarnation, bootstrapped, complete, genesis: 0, answer: true };
+    let hello = Hello {
+        levels,
+        node: N2,
+        nonce,
+        incarnation,
+        bootstrapped,
+        complete,
+        genesis: 0,
+        answer: true,
+        capacity: None,
+    };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
     test.assert_ok();
     test
