@@ -66,6 +66,8 @@ pub struct Options {
     pub reads_max: usize,
     /// Approximate memory limit for all watches, in bytes. Further watches are refused.
     pub watch_memory: usize,
+    /// Maximum bytes of bulk data that wait for one peer. Send windows stay within half of this.
+    pub link_bytes: usize,
     /// A snapshot is taken after this many batches, unless the last snapshot is larger than 32 MiB. If the value is
     /// zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
@@ -199,6 +201,7 @@ impl Default for Options {
             slow_request: Span::millis(100),
             reads_max: 64 * 1024,
             watch_memory: 256 << 20,
+            link_bytes: 64 << 20,
             snapshot_interval: 100_000,
             snapshot_growth: 32 << 20,
             length: 4_000_000,
@@ -253,6 +256,7 @@ impl Options {
             ("delegate", self.delegate != Delegate::Rotate(0), "must be none, forwarder, or at least 1 member"),
             ("queue_max", self.queue_max >= 1, "must be at least 1"),
             ("reads_max", self.reads_max >= 1, "must be at least 1"),
+            ("link_bytes", self.link_bytes >= 1 << 20, "must be at least 1 MiB"),
             ("length", self.length >= 1, "must be at least 1"),
             ("length_bytes", self.length_bytes >= 1, "must be at least 1"),
             (

@@ -17,7 +17,8 @@ use std::{
 /// A hash whose cost exceeds these limits always fails verification, because checking it would occupy the worker for
 /// seconds.
 const BCRYPT_COST_MAX: u32 = 14;
-/// The limit for Argon2's memory cost and time cost, as a multiple of their defaults.
+/// The limit for Argon2's time cost, as a multiple of its default. The memory budget allows only the default memory
+/// cost.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
 /// Ensures that only one password is hashed at a time. So hashing uses one CPU core and 19 MiB of memory, regardless of
@@ -36,8 +37,7 @@ fn is_match(password: &str, hash: &str) -> bool {
         return parts.get_cost() <= BCRYPT_COST_MAX && bcrypt::verify(password, hash).unwrap_or(false);
     }
     let is_affordable = |params: Params| {
-        params.m_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_M_COST
-            && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
+        params.m_cost() <= Params::DEFAULT_M_COST && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
     };
     PasswordHash::new(hash).is_ok_and(|hash| {
         Params::try_from(&hash).is_ok_and(is_affordable)

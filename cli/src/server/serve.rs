@@ -8,7 +8,7 @@ use crate::{
     process::{allocator, nonblocking_output, output::notice, signals, systemd},
 };
 use iosdb_config::{
-    ClusterFile, Listen, Replace,
+    ClusterFile, Listen, Replace, Reservations,
     shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
 };
 use iosdb_core::{Fault, NodeId};
@@ -63,6 +63,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
     file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
+    check_memory(&file)?;
     exit_on_panic();
     // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
     // container would ignore signals until its startup is complete.
@@ -105,7 +106,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     }
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
-    let mut config = config_of(&file, id, data.clone());
+    let reserved = reservations(&file)?;
+    let mut config = config_of(&file, &reserved, id, data.clone());
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
@@ -113,7 +115,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         // treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
-    let server = Server::start_with_doctor(config, empty_store(&file), doctor::examine);
+    let server = Server::start_with_doctor(config, Store::new(reserved.store), doctor::examine);
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     systemd::notify_ready(&format!("{id} has read its data and listens"));
@@ -160,7 +162,7 @@ fn await_cluster(
     file: &ClusterFile,
     command: &ServeCommand<'_>,
 ) -> Result<Option<String>, CommandError> {
-    let config = config_of(file, command.id, command.data.to_owned());
+    let config = config_of(file, &reservations(file)?, command.id, command.data.to_owned());
     let notify =
         || systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
     new_disk::await_cluster(&global.cluster(), &config, command, notify).map_err(|error| match error {
@@ -301,12 +303,24 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
     }
 }
 
-/// An empty store with this member's quota.
-pub fn empty_store(file: &ClusterFile) -> Store {
-    Store::new(file.store_limits())
+/// Checks the budget before a data directory is formatted.
+fn check_memory(file: &ClusterFile) -> Result<(), CommandError> {
+    let (budget, available) = (file.memory_budget(), iosdb_server::memory_limit());
+    if budget > available {
+        tracing::warn!(
+            budget,
+            available,
+            "`memory` exceeds the container or the machine, so the system may kill this member"
+        );
+    }
+    reservations(file).map(drop)
 }
 
-fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
+fn reservations(file: &ClusterFile) -> Result<Reservations, CommandError> {
+    file.reservations().map_err(|error| CommandError::new(Exit::Usage, error.to_string()))
+}
+
+fn config_of(file: &ClusterFile, reserved: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
     let mut peers = std::collections::BTreeMap::new();
     for member in &file.members {
         peers.insert(member.id, member.peer.clone());
@@ -324,14 +338,14 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     ServerConfig {
         node: id,
         configuration: file.configuration.clone(),
-        options: file.node_options(),
+        options: reserved.options.clone(),
         peers,
         listen_peers: member.listen.peer.clone(),
         insecure: file.tls.insecure,
         peer_tls: file.tls.for_peers(id),
         clients,
-        limits: file.client_limits(),
-        retention: file.retention(),
+        limits: reserved.clients,
+        retention: reserved.retention,
         etcd_version: file.etcd_version,
         data,
         persistence: file.persistence,

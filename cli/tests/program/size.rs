@@ -55,7 +55,7 @@ fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
     let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
     (0..3000).for_each(|_| _ = client.put("k", &value).unwrap());
     assert!(metric(&cluster, 0, "ios_automatic_compactions_total{cause=\"memory\"}") > 0.0);
-    assert!(metric(&cluster, 0, "ios_history_bytes") > 50.0 * MIB as f64, "the history uses the budget");
+    assert!(metric(&cluster, 0, "ios_history_bytes") > 20.0 * MIB as f64, "the history uses the budget");
     assert!(peak_memory(&cluster, 0) < 192 * MIB, "{}", peak_memory(&cluster, 0));
     cluster.kill(0);
     cluster.start_member(0);
@@ -80,7 +80,7 @@ fn a_growing_state_gets_its_next_snapshot_only_after_overwrites() {
 
 #[test]
 fn revisions_are_compacted_after_history_time() {
-    let cluster = Cluster::start(1, "[node]\nmemory = \"128MiB\"\nhistory_time = \"1s\"\n");
+    let cluster = Cluster::start(1, "[node]\nmemory = \"160MiB\"\nhistory_time = \"1s\"\n");
     cluster.leader();
     (0..12).for_each(|_| put(&cluster, 0, 0, MIB));
     let is_compacted = || call(&cluster, 0, "kv/range", &json!({"key": "0000", "revision": 2}))["code"] == 11;
@@ -90,7 +90,7 @@ fn revisions_are_compacted_after_history_time() {
 
 #[test]
 fn rejoining_member_fetches_evicted_batches_and_serves_a_long_range_as_json() {
-    let mut cluster = Cluster::start(3, "[node]\nmemory = \"128MiB\"\n");
+    let mut cluster = Cluster::start(3, "[node]\nmemory = \"256MiB\"\n");
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.signal(follower, Signal::TERM);

@@ -283,7 +283,7 @@ impl Backlog {
             session_requests: BTreeSet::new(),
             overloaded_until: Time::ZERO,
             urgent_bytes_by_connection: BTreeMap::new(),
-            window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
+            window: SendWindow::new(target, options.election_timeout, WINDOW_MAX.min(options.link_bytes as u64 / 2)),
             last_user: None,
             costly_send: None,
             urgent_sends: VecDeque::new(),

@@ -46,10 +46,9 @@ use alloc::{boxed::Box, vec::Vec};
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
-/// The bounds of a follower's send window, in bytes. A follower that is behind the quorum is skipped while its send
+/// The smallest send window of a follower, in bytes. A follower that is behind the quorum is skipped while its send
 /// window is full.
 const INFLIGHT_BYTES_MIN: u64 = 32 << 10;
-const INFLIGHT_BYTES_MAX: u64 = 32 << 20;
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
@@ -159,12 +158,12 @@ impl Replica {
     /// retransmission per heartbeat interval.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
-        let Options { heartbeat, election_timeout: timeout, .. } = self.options;
+        let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
         let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
-                window: SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_BYTES_MAX),
+                window: SendWindow::new(Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
                 retransmitted: Time::ZERO,
             });
             let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();

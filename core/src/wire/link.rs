@@ -38,8 +38,6 @@ const PIECE_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
 const WINDOW_MAX: u64 = 4 << 20;
-/// Maximum bytes in an outbox.
-pub const OUTBOX_MAX: usize = 64 << 20;
 
 /// The bulk frames that wait for one link. `T` is the driver's handle of a frame.
 #[derive(Clone, Debug)]
@@ -49,6 +47,7 @@ pub struct Outbox<T> {
     /// Bytes of the first frame that have been sent.
     offset: usize,
     queued_bytes: usize,
+    bytes_max: usize,
     window: SendWindow,
     /// Bytes sent since the last ack request, and the time of that request.
     bytes_since_ack_request: u64,
@@ -83,11 +82,13 @@ impl<T> Piece<T> {
 impl<T: Clone> Outbox<T> {
     /// The outbox of a new connection.
     pub fn new(options: &Options) -> Self {
-        let window = SendWindow::new(Span(options.heartbeat.0 / 2), options.election_timeout, WINDOW_MAX);
+        let window_max = WINDOW_MAX.min(options.link_bytes as u64 / 4);
+        let window = SendWindow::new(Span(options.heartbeat.0 / 2), options.election_timeout, window_max);
         Self {
             frames: VecDeque::new(),
             offset: 0,
             queued_bytes: 0,
+            bytes_max: options.link_bytes,
             window,
             bytes_since_ack_request: 0,
             ack_requested_at: Time::ZERO,
@@ -100,10 +101,11 @@ impl<T: Clone> Outbox<T> {
         self.queued_bytes
     }
 
-    /// Queues a frame of `length` bytes. If the outbox would exceed [`OUTBOX_MAX`], drops the frame and returns false.
+    /// Queues a frame of `length` bytes. If the outbox would exceed [`Options::link_bytes`], drops the frame and
+    /// returns false. An empty outbox takes any frame, because a peer may have admitted larger requests.
     #[must_use]
     pub fn push(&mut self, frame: T, length: usize) -> bool {
-        let fits = self.queued_bytes + length <= OUTBOX_MAX;
+        let fits = self.queued_bytes + length <= self.bytes_max || self.frames.is_empty();
         if fits {
             self.frames.push_back((frame, length));
             self.queued_bytes += length;
@@ -300,7 +302,7 @@ mod tests {
     fn outbox_is_bounded_and_ignores_unsolicited_ack() {
         let mut outbox = Outbox::new(&Options::default());
         assert!(!outbox.on_ack(Time::ZERO));
-        assert!(outbox.push((), OUTBOX_MAX) && !outbox.push((), 1));
+        assert!(outbox.push((), Options::default().link_bytes) && !outbox.push((), 1));
     }
 
     #[test]

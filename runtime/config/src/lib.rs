@@ -23,6 +23,7 @@ mod warnings;
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
+pub use memory::{Overdrawn, Reservations};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
 pub use tls::TlsTable;
@@ -48,7 +49,7 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
-    /// The memory budget in bytes. `None` means half of the container's or machine's memory.
+    /// The memory budget in bytes. `None` means 7/8 of the container's or machine's memory.
     pub memory: Option<u64>,
     /// `clients_max` and `clients_memory` override the corresponding values in `limits`. If one of these two fields is
     /// `None`, its value is derived from the memory budget.
@@ -188,6 +189,10 @@ impl ClusterFile {
         file.options.check().map_err(|error| document.error_about(&[error.name], error.to_string()))?;
         let fits_lease = file.options.check_for(&file.configuration);
         fits_lease.map_err(|error| document.error_about(&[error.name, "lease"], error.to_string()))?;
+        // The default budget is known only on the member's machine, so `ios serve` checks that one.
+        if file.memory.is_some() {
+            file.reservations().map_err(|error| document.error_about(&["memory"], error.to_string()))?;
+        }
         Ok(file)
     }
 

@@ -121,8 +121,8 @@ settings! {
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
     /// changes nothing in what Ios serves.
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
-    /// The memory budget of this member. It determines the storage quota, and the memory limits for the history, the
-    /// log, clients and watches. The default is half of the memory of the container or the machine.
+    /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
+    /// limits are reserved from it. The default is 7/8 of the memory of the container or the machine.
     promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
@@ -131,12 +131,12 @@ settings! {
     /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
     /// processor time in total.
     promised threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
-    /// The limit of client connections, for all protocols and addresses together. The default is one for each 128 KiB
-    /// of `memory`, and at most 16384.
+    /// The limit of client connections, for all protocols and addresses together. The default follows from
+    /// `memory`, and is at most 16384.
     promised clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000").optional()
         => file.clients_max;
     /// The memory budget of all client connections together, for incomplete requests and unsent responses. The
-    /// default is a quarter of `memory`, and at most 1 GiB.
+    /// default follows from `memory`, and is at most 1 GiB.
     promised clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     advanced clients_idle: duration() => file.limits.idle;
@@ -152,7 +152,8 @@ settings! {
     promised max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000")
         => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
-    /// Deletions, leases and reads still work. The default is almost half of `memory`.
+    /// Deletions, leases and reads still work. The default follows from `memory`. The lowest quota of all voters
+    /// applies to the cluster.
     promised max_state_bytes: size().optional() => file.max_state_bytes;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     advanced explicit_commit: boolean() => file.options.explicit_commit;

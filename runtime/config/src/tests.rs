@@ -167,11 +167,9 @@ fn every_key_sets_its_option() {
     assert_eq!(*file.configuration.draft(), draft);
     assert_eq!(file.persistence, Persistence::Odsync);
     assert_eq!(file.max_state_bytes, Some(20));
+    let clients = file.reservations().unwrap().clients;
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
-    assert_eq!(
-        (file.client_limits().connections, file.client_limits().memory, file.limits.idle),
-        (21, 22_000_000, Span::secs(23))
-    );
+    assert_eq!((clients.connections, clients.memory, file.limits.idle), (21, 22_000_000, Span::secs(23)));
 }
 
 #[test]

@@ -15,6 +15,7 @@ impl ClusterFile {
         if self.persistence == Persistence::None {
             warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
         }
+        warnings.extend(self.reservations().err().map(|error| format!("on this machine, {error}")));
         let is_exposed = |address: &&String| {
             let ip = address.parse().map(|address: SocketAddr| address.ip());
             !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")

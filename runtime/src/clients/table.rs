@@ -77,6 +77,11 @@ pub struct ClientLimits {
     pub connections: usize,
     /// Maximum bytes held for all connections together: incomplete requests, and unsent responses.
     pub memory: usize,
+    /// Bounds `memory` plus [`ClientLimits::CONNECTION_BYTES`] for each open connection. So buffers may use the room of
+    /// connections that are not open.
+    pub total_memory: usize,
+    /// Maximum number of sessions that carry etcd calls, per thread.
+    pub sessions: usize,
     /// Maximum number of concurrent etcd calls per thread, including streams.
     pub calls: usize,
     /// A native connection with no request or response for this long is closed; zero means never.
@@ -95,6 +100,8 @@ impl Default for ClientLimits {
         Self {
             connections: 16_384,
             memory: 1 << 30,
+            total_memory: usize::MAX,
+            sessions: Limits::default().sessions_max,
             calls: Limits::default().calls_max,
             idle: Span::secs(3600),
             request_bytes: 3 << 19,
@@ -105,6 +112,9 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
+    /// The memory of an idle HTTP connection.
+    pub const CONNECTION_BYTES: usize = 40 << 10;
+
     /// An upper bound on the memory, in bytes, that native connections use. The arguments are numbers of
     /// connections: `idle` ones are silent, `unidentified` ones never complete a request, and `not_reading` ones do not
     /// read their responses.
@@ -126,13 +136,19 @@ impl ClientLimits {
     /// The limits of one worker thread.
     pub(crate) fn of_worker(&self) -> Self {
         let threads = self.threads.max(1);
-        Self { connections: self.connections.div_ceil(threads), memory: self.memory / threads, ..*self }
+        Self {
+            connections: self.connections.div_ceil(threads),
+            memory: self.memory / threads,
+            total_memory: self.total_memory / threads,
+            ..*self
+        }
     }
 
     pub(crate) fn of_gateway(&self) -> Limits {
         Limits {
             reply_bytes_max: (self.memory / 4).min(1 << 30),
             calls_max: self.calls,
+            sessions_max: self.sessions,
             inbox_bytes_max: (self.memory / 64).max(Limits::default().inbox_bytes_max),
             request_memory_max: self.memory / 2,
             message_bytes_max: self.message_bytes(),
@@ -216,7 +232,12 @@ impl Table {
     }
 
     pub(super) fn memory(&self, gateway: &Gateway) -> Utilization {
-        Utilization { used: (self.memory + gateway.memory()) as u64, limit: self.limits.memory as u64 }
+        Utilization { used: (self.memory + gateway.memory()) as u64, limit: self.memory_max() as u64 }
+    }
+
+    fn memory_max(&self) -> usize {
+        let connection_bytes = self.connections.len().min(self.limits.connections) * ClientLimits::CONNECTION_BYTES;
+        self.limits.memory.min(self.limits.total_memory.saturating_sub(connection_bytes))
     }
 
     /// Counts of refusals since the member started.
@@ -438,7 +459,7 @@ impl Table {
 
     /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.
     pub(super) fn evictions_for_memory(&mut self, gateway: &mut Gateway) -> Vec<ConnectionId> {
-        let mut excess = (self.memory + gateway.memory()).saturating_sub(self.limits.memory);
+        let mut excess = (self.memory + gateway.memory()).saturating_sub(self.memory_max());
         if excess == 0 {
             return Vec::new();
         }

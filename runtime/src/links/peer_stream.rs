@@ -27,6 +27,7 @@ pub(super) struct PeerStream {
     /// How many bytes the last [`PeerStream::read`] has read.
     pub(super) last_read_bytes: usize,
     bytes_before_hello: usize,
+    unsent_bytes_max: usize,
     reader: LinkReader,
     /// The queued bulk frames, each as a list of chunks.
     outbox: Outbox<Arc<[Bytes]>>,
@@ -38,6 +39,7 @@ impl PeerStream {
             pipe,
             last_read_bytes: 0,
             bytes_before_hello: 0,
+            unsent_bytes_max: UNSENT_BYTES_MAX.min(options.link_bytes / 2),
             reader: LinkReader::default(),
             outbox: Outbox::new(options),
         }
@@ -45,7 +47,7 @@ impl PeerStream {
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
     pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
-        let has_room = self.pipe.queued() < UNSENT_BYTES_MAX;
+        let has_room = self.pipe.queued() < self.unsent_bytes_max;
         if has_room {
             self.pipe.push_chunks(chunks);
         }
@@ -68,7 +70,7 @@ impl PeerStream {
     /// Queues a bulk frame. Returns false if there is no room for it.
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
-        let has_room = self.pipe.queued() < UNSENT_BYTES_MAX && self.outbox.push(chunks.clone(), length);
+        let has_room = self.pipe.queued() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
         self.release_bulk(now);
         has_room
     }
@@ -136,7 +138,7 @@ impl PeerStream {
         self.last_read_bytes = usize::MAX - budget;
         // A correct peer waits for the acknowledgements of its pieces, so the send queue can exceed this limit only if
         // the peer reads nothing.
-        if self.pipe.queued() < 4 * UNSENT_BYTES_MAX {
+        if self.pipe.queued() < 4 * self.unsent_bytes_max {
             (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PIECE_ACK)));
             self.release_bulk(now);
         }

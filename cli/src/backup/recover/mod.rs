@@ -19,7 +19,7 @@ use crate::{
         output::{columns, line, notice},
         signals,
     },
-    server::serve::{empty_store, write_for_owner},
+    server::serve::write_for_owner,
 };
 use arguments::{Build, Recover};
 use iosdb_backup::{Target, file};
@@ -145,7 +145,7 @@ impl Disks {
         for path in paths {
             let mut directory = open(path)?;
             let genesis = directory.genesis(&config.configuration);
-            let disk = SurvivingDisk::read(&genesis, &config.options, empty_store(&config), &mut directory);
+            let disk = SurvivingDisk::read(&genesis, &config.options, Store::default(), &mut directory);
             let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {

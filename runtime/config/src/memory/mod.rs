@@ -1,0 +1,224 @@
+//! The memory budget of a member. Whatever outside input can grow has a claim on one [`account`], and its limit follows
+//! from what it is granted. The store gets the balance. `docs/reference/configuration.md` has the table.
+
+mod account;
+
+pub use account::Overdrawn;
+
+use super::ClusterFile;
+use account::{
+    Claim, MIB,
+    Share::{Queue, Table},
+};
+use iosdb_core::{Capacity, Limits, Options};
+use iosdb_server::{ClientLimits, Retention, memory_limit};
+use iosdb_store::{memory_for_quota, service_bytes_for_quota};
+
+/// The smallest budget.
+pub const MEMORY_MIN: u64 = 128 * MIB;
+/// A larger budget counts as this, so that no sum overflows.
+const MEMORY_MAX: u64 = 1 << 50;
+/// Stacks, caches of a fixed size and blocks of snapshots take 12 MiB. Hashing one password takes 20 MiB.
+const PROGRAM_BYTES: u64 = (12 + 20) * MIB;
+/// The working memory of a thread, in messages of the largest size: it decodes one request, and encodes one reply.
+const WORKING_MESSAGES: u64 = 8;
+
+/// The limits of a member. Even if all are reached at once, they fit into its budget.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reservations {
+    pub options: Options,
+    pub clients: ClientLimits,
+    pub store: iosdb_store::Limits,
+    pub retention: Retention,
+}
+
+/// Declares the claims, and a struct with the number of units that each is granted.
+macro_rules! claims {
+    ($($name:ident),*) => {
+        struct Uses<T> { $($name: T),* }
+
+        impl Uses<Claim> {
+            /// Also returns the remaining balance.
+            fn reserve(self, budget: u64) -> Result<(Uses<usize>, u64), Overdrawn> {
+                let ([$($name),*], balance) = account::reserve(budget, PROGRAM_BYTES, [$(self.$name),*])?;
+                Ok((Uses { $($name: usize::try_from($name).unwrap_or(usize::MAX)),* }, balance))
+            }
+        }
+    };
+}
+
+claims! {
+    store_bytes, message_bytes, threads, connections, client_bytes, watch_bytes, sessions, reply_bytes, commands,
+    command_bytes, reads, read_bytes, batches, log_bytes, disk_bytes, link_bytes, compacted_bytes
+}
+
+/// The memory for a store with this quota. A snapshot that is received or written holds up to a second copy, and the
+/// allocator rounds sizes up by as much as a quarter.
+fn store_bytes(quota: u64) -> u64 {
+    (2 * memory_for_quota(quota.min(MEMORY_MAX))).div_ceil(4) * 5
+}
+
+/// The largest quota whose store fits into `bytes`, by binary search.
+fn largest_quota(bytes: u64) -> u64 {
+    let bits = (0..MEMORY_MAX.ilog2()).rev().map(|bit| 1 << bit);
+    bits.fold(0, |quota, bit| if store_bytes(quota | bit) <= bytes { quota | bit } else { quota })
+}
+
+impl ClusterFile {
+    /// The budget in bytes. The default leaves an eighth to the program's code, the page cache and sockets.
+    pub fn memory_budget(&self) -> u64 {
+        self.memory.unwrap_or_else(|| (memory_limit() / 8 * 7).max(MEMORY_MIN)).min(MEMORY_MAX)
+    }
+
+    fn claims(&self) -> Uses<Claim> {
+        let (options, default, limits) = (&self.options, Options::default(), Limits::DEFAULT);
+        let claim = |share, min: u64, max: usize, unit_bytes| Claim::new(share, min..=max as u64, unit_bytes);
+        let exactly = |units, unit_bytes| Claim::new(Table(0), units..=units, unit_bytes);
+        let changed = |value: usize, default: usize| (value != default).then_some(value as u64);
+        let (message, usual_message) = (self.limits.message_bytes(), ClientLimits::default().message_bytes());
+        let batch = message.max(options.max_batch_bytes) as u64;
+        // A single member may get peers later.
+        let peers = self.members.len().max(3) as u64 - 1;
+        Uses {
+            store_bytes: exactly(store_bytes(4 * MIB), 1)
+                .or_setting("max_state_bytes", self.max_state_bytes.map(store_bytes)),
+            // Replies and pages do not shrink with `max_request_bytes`.
+            message_bytes: exactly(usual_message as u64, WORKING_MESSAGES)
+                .or_setting("max_request_bytes", changed(message.max(usual_message), usual_message)),
+            threads: exactly(0, WORKING_MESSAGES * message.max(usual_message) as u64)
+                .or_setting("threads", changed(self.limits.threads, 0)),
+            connections: claim(Table(19), 64, self.limits.connections, ClientLimits::CONNECTION_BYTES as u64)
+                .or_setting("clients_max", self.clients_max.map(|count| count as u64)),
+            client_bytes: claim(Table(7), (3 * message * self.limits.threads.max(1)) as u64, self.limits.memory, 1)
+                .or_setting("clients_memory", self.clients_memory.map(|bytes| bytes as u64)),
+            watch_bytes: claim(Table(4), MIB, options.watch_memory, 1),
+            sessions: claim(Table(4), 256, limits.sessions, 4 << 10),
+            // Once for the sessions' cache, and once for the current batch.
+            reply_bytes: claim(Queue(2), MIB, limits.cached_reply_bytes, 2),
+            commands: claim(Queue(1), 1024, default.queue_max, 160)
+                .or_setting("queue_max", changed(options.queue_max, default.queue_max)),
+            command_bytes: claim(Queue(3), batch, limits.queue_bytes, 1),
+            // Long reads get fewer places, so that a place costs 2.5 KiB at most. Quorum reads have their own queue.
+            reads: claim(Queue(4), 256, default.reads_max, 2560 << u8::from(options.participant_read))
+                .or_setting("reads_max", changed(options.reads_max, default.reads_max)),
+            // Slow clients have their own queue.
+            read_bytes: claim(Queue(1), MIB / 2, limits.ready_read_bytes, 2),
+            // A batch that is only on the disk keeps its digest and its location in memory.
+            batches: claim(Table(2), 1 << 14, default.length as usize, 48)
+                .or_setting("length", changed(options.length as usize, default.length as usize)),
+            // A follower that catches up holds twice the limit. The rest is the overhead of short batches.
+            log_bytes: claim(Queue(3), MIB, limits.log_memory_bytes, 3),
+            disk_bytes: claim(Queue(2), batch, limits.disk_backlog_bytes, 1),
+            // Once for each peer, and once for the commands in flight.
+            link_bytes: claim(Queue(6), (2 * batch).max(MIB), options.link_bytes, peers + 1),
+            compacted_bytes: claim(Queue(2), MIB, iosdb_store::Limits::default().compacted_bytes_max as usize, 1),
+        }
+    }
+
+    /// Divides the budget. Settings are served first, and the defaults adapt to what they leave.
+    pub fn reservations(&self) -> Result<Reservations, Overdrawn> {
+        let (granted, balance) = self.claims().reserve(self.memory_budget())?;
+        let largest_quota = largest_quota(granted.store_bytes as u64 + balance);
+        let capacity = Capacity {
+            quota_bytes: self.max_state_bytes.unwrap_or(largest_quota),
+            service_bytes: service_bytes_for_quota(largest_quota),
+            sessions: granted.sessions as u32,
+            reply_bytes: granted.reply_bytes as u32,
+        };
+        let options = Options {
+            queue_max: granted.commands,
+            reads_max: granted.reads,
+            watch_memory: granted.watch_bytes,
+            link_bytes: granted.link_bytes,
+            length: granted.batches as u64,
+            limits: Limits {
+                log_memory_bytes: granted.log_bytes,
+                queue_bytes: granted.command_bytes,
+                disk_backlog_bytes: granted.disk_bytes,
+                ready_read_bytes: granted.read_bytes,
+                ..self.options.limits
+            },
+            capacity: Some(capacity),
+            learner_bytes_max: 2 * memory_for_quota(largest_quota),
+            ..self.options.clone()
+        };
+        let connection_bytes = granted.connections * ClientLimits::CONNECTION_BYTES;
+        let with_borrowed_bytes = (granted.client_bytes + connection_bytes / 3 * 2).min(self.limits.memory);
+        let gateways = self.members.len().max(1) * granted.threads.max(1);
+        let clients = ClientLimits {
+            connections: granted.connections,
+            memory: self.clients_memory.unwrap_or(with_borrowed_bytes),
+            total_memory: granted.client_bytes + connection_bytes,
+            // Half of the cluster's sessions are left for native clients.
+            sessions: (granted.sessions / 2 / gateways).clamp(1, self.limits.sessions),
+            ..self.limits
+        };
+        let store = iosdb_store::Limits {
+            key_bytes_max: self.limits.request_bytes,
+            value_bytes_max: self.limits.request_bytes,
+            request_bytes_max: self.limits.message_bytes().min(granted.message_bytes),
+            quota_bytes: capacity.quota_bytes,
+            compacted_bytes_max: granted.compacted_bytes as u64,
+        };
+        let retention = Retention {
+            time: self.history_time,
+            small_bytes: (self.memory_budget() / 16).min(Retention::default().small_bytes),
+            // Compactions begin below the hard limit. At that limit, every write would move the oldest revision.
+            store_bytes: capacity.service_bytes / 16 * 15,
+        };
+        Ok(Reservations { options, clients, store, retention })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reservations(settings: &str) -> Result<Reservations, String> {
+        let text = format!("[node]\n{settings}\n{}", crate::single_member_file());
+        Ok(ClusterFile::parse("ios.toml", &text).map_err(|error| error.message)?.reservations().unwrap())
+    }
+
+    #[test]
+    fn the_limits_add_up_to_at_most_the_budget() {
+        for mebibytes in [128, 224, 1792, 30_000, 1 << 20] {
+            for setting in ["", "clients_max = 500", "max_state_bytes = \"12MiB\"", "threads = 1", "reads_max = 9000"] {
+                let Reservations { options, clients, store, .. } =
+                    reservations(&format!("memory = \"{mebibytes}MiB\"\n{setting}")).unwrap();
+                options.check().unwrap();
+                let (limits, capacity) = (options.limits, options.capacity.unwrap());
+                assert!(service_bytes_for_quota(capacity.quota_bytes) <= capacity.service_bytes);
+                let queues = limits.queue_bytes + 2 * limits.ready_read_bytes + 2560 * options.reads_max;
+                let log = 2 * limits.log_memory_bytes + limits.disk_backlog_bytes + 3 * options.link_bytes;
+                let local = (clients.total_memory + options.watch_memory + queues + log) as u64;
+                let sessions = u64::from(4096 * capacity.sessions + 2 * capacity.reply_bytes);
+                let copies = capacity.service_bytes / 2 * 5 + store.compacted_bytes_max;
+                let sum = (PROGRAM_BYTES + local + sessions + copies) / MIB;
+                assert!((mebibytes * 2 / 3..mebibytes).contains(&sum), "{sum} of {mebibytes} MiB with {setting}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_reference_shows_the_default_limits() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+        let row = |container: u64| {
+            let Reservations { options, clients, store, .. } =
+                reservations(&format!("memory = {}", container * MIB / 8 * 7)).unwrap();
+            let (quota, sessions) = (store.quota_bytes / MIB, options.capacity.unwrap().sessions);
+            let (connections, buffers, watches) =
+                (clients.connections, clients.memory >> 20, options.watch_memory >> 20);
+            format!("| {container} MiB | {quota} MiB | {connections} | {buffers} MiB | {sessions} | {watches} MiB |\n")
+        };
+        let rows = [256, 2048, 8192, 32_768].map(row).concat();
+        assert!(std::fs::read_to_string(page).unwrap().contains(&rows), "\n{rows}");
+    }
+
+    #[test]
+    fn settings_that_overdraw_the_budget_are_named_with_their_cost() {
+        let error = reservations("memory = \"1GiB\"\nmax_state_bytes = \"1GiB\"\nclients_max = 1024").unwrap_err();
+        let costs = "its budget is 1024 MiB; `max_state_bytes` takes 3265 MiB; `clients_max` takes 40 MiB. Raise";
+        assert!(error.contains(costs), "{error}");
+        assert!(reservations(&format!("memory = {0}\nmax_state_bytes = {0}\nlength = {0}", i64::MAX)).is_err());
+    }
+}
