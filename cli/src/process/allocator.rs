@@ -21,12 +21,20 @@ const PURGE_DELAY_OPTION: mi_option_t = 15;
 
 /// The purge delay in milliseconds. Under full load, a member takes several snapshots in this time.
 const PURGE_DELAY_MS: c_long = 10_000;
+/// A member with a smaller budget has no room for ten seconds of free memory, and uses the short delay.
+pub const SMALL_BUDGET_BYTES: u64 = 1 << 30;
+const SHORT_PURGE_DELAY_MS: c_long = 100;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps freed memory for [`PURGE_DELAY_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
     // SAFETY: the call stores a number, and every delay is valid.
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
+}
+
+pub fn keep_free_memory_briefly() {
+    // SAFETY: as in `keep_free_memory`.
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, SHORT_PURGE_DELAY_MS) };
 }
 
 /// Loops forever, and gives memory back to the system once the memory has been free for the purge delay. It does not

@@ -64,6 +64,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let listen = Listen { peer, client, http, etcd, metrics };
     file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
     check_memory(&file)?;
+    if file.memory_budget() < allocator::SMALL_BUDGET_BYTES {
+        allocator::keep_free_memory_briefly();
+    }
     exit_on_panic();
     // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
     // container would ignore signals until its startup is complete.
