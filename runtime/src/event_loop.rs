@@ -27,7 +27,7 @@ use crate::{
     notes::{NoteLog, log_shortened_heartbeat},
     overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
-    slow::SlowLog,
+    slow::{SlowLog, timed_step},
     source::{Source, poll},
     survey::Surveys,
     usage::Meter,
@@ -191,10 +191,13 @@ impl<S: Service> EventLoop<S> {
             if let Err(error) = self.wait(&mut events) {
                 return End::Poll(error);
             }
-            self.mark_readiness(&events);
-            self.collect_inputs();
-            self.step_all();
-            match self.perform_outputs() {
+            let end = timed_step(|| {
+                self.mark_readiness(&events);
+                self.collect_inputs();
+                self.step_all();
+                self.perform_outputs()
+            });
+            match end {
                 None => {}
                 Some(End::Stopped) => {
                     let now = self.clock.now();

@@ -14,8 +14,23 @@
 
 use crate::usage::Sample;
 use iosdb_core::{Index, Note, Span, Time};
-use iosdb_net::LogLimiter;
-use tracing::field::display;
+use iosdb_net::{LogLimiter, clock::thread_processor_time};
+use tracing::{Level, field::display};
+
+/// The log target `steps` shows steps of at least this processor time at the level `debug`, and the others at `trace`.
+const LONG_STEP: Span = Span::millis(5);
+
+/// Runs one iteration of the event loop. Reading the processor time is a system call, so it happens only for the log.
+pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
+    let start = tracing::enabled!(target: "steps", Level::DEBUG).then(thread_processor_time);
+    let result = step();
+    match start.map(|start| Span(thread_processor_time().0 - start.0)) {
+        Some(took) if took >= LONG_STEP => tracing::debug!(target: "steps", processor_us = micros(took), "step"),
+        Some(took) => tracing::trace!(target: "steps", processor_us = micros(took), "step"),
+        None => {}
+    }
+    result
+}
 
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {
