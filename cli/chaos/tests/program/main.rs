@@ -1,6 +1,7 @@
-//! End-to-end tests of the program `ios-chaos`.
+//! End-to-end tests of the program `ios-chaos`, and the search for costly requests.
 
 mod abuse;
+mod costly;
 mod faults;
 mod overload;
 

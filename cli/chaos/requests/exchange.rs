@@ -1,0 +1,194 @@
+//! Sends requests without blocking, and counts their answers. Nothing is retried or paced, unlike in a real client.
+
+use bytes::{Buf, Bytes};
+use iosdb_core::{
+    Span,
+    message::{ClientRequest, ClientResponse},
+    wire::{Encoder, FrameReader, SmallPayloads},
+};
+use iosdb_gateway::client::{Client, ClientCall};
+use iosdb_net::clock::Clock;
+use iosdb_store::Reply;
+use rustix::net::sockopt::set_socket_linger;
+use std::{
+    io::{self, ErrorKind, Read, Write},
+    net::{SocketAddr, TcpStream},
+    task::Poll,
+    time::Duration,
+};
+
+const TIMEOUT: Span = Span::secs(10);
+/// A longer reply is neither kept nor checked for a refusal.
+const SHORT_BYTES: usize = 512;
+
+pub fn pause(length: Span) {
+    #[expect(clippy::disallowed_methods, reason = "the sockets and the member are polled")]
+    std::thread::sleep(length.into());
+}
+
+pub(crate) enum Protocol {
+    Native(Box<(FrameReader<ClientResponse>, SmallPayloads)>),
+    /// Each call comes with whether it has been answered.
+    Grpc(Box<Client>, Vec<(ClientCall, bool)>),
+    Http,
+}
+
+struct Link {
+    socket: TcpStream,
+    protocol: Protocol,
+    unsent: Bytes,
+    unanswered: usize,
+}
+
+/// Requests in progress. Dropping this resets their connections.
+#[derive(Default)]
+pub struct Exchange {
+    links: Vec<Link>,
+    pub received_bytes: usize,
+    /// The number of answers that are not refusals.
+    pub successes: usize,
+    /// The text of the latest refusal.
+    pub refusal: Option<String>,
+    /// The short native responses.
+    pub responses: Vec<ClientResponse>,
+    /// The latest message of a gRPC call.
+    pub(crate) message: Bytes,
+}
+
+impl Exchange {
+    pub(crate) fn connect(
+        &mut self,
+        to: SocketAddr,
+        protocol: Protocol,
+        unsent: Bytes,
+        unanswered: usize,
+    ) -> io::Result<()> {
+        let socket = TcpStream::connect_timeout(&to, TIMEOUT.into())?;
+        // Ports in TIME_WAIT would run out.
+        set_socket_linger(&socket, Some(Duration::ZERO))?;
+        socket.set_nodelay(true)?;
+        socket.set_nonblocking(true)?;
+        self.links.push(Link { socket, protocol, unsent, unanswered });
+        Ok(())
+    }
+
+    /// Queues requests on the native connection, and forgets the earlier answers.
+    pub(crate) fn queue(&mut self, requests: impl Iterator<Item = ClientRequest>, answers: usize) -> io::Result<()> {
+        let (mut encoder, mut bytes) = (Encoder::default(), Vec::new());
+        for request in requests {
+            encoder.encode(&request).map_err(io::Error::other)?.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
+        }
+        let link = self.links.pop().ok_or(ErrorKind::ConnectionReset)?;
+        *self = Self { links: vec![Link { unsent: bytes.into(), unanswered: answers, ..link }], ..Self::default() };
+        Ok(())
+    }
+
+    /// Whether each request has got the beginning of an answer, or has lost its connection.
+    pub fn is_answered(&self) -> bool {
+        self.links.iter().all(|link| link.unanswered == 0)
+    }
+
+    pub fn await_answers(&mut self) -> io::Result<()> {
+        let mut clock = Clock::default();
+        let start = clock.now();
+        while !self.is_answered() {
+            let waited = clock.now().since(start);
+            if waited > TIMEOUT {
+                return Err(ErrorKind::TimedOut.into());
+            } else if !self.turn() {
+                pause(Span(waited.0 / 8));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes what the sockets take, and reads once from each. Returns whether any bytes moved.
+    pub fn turn(&mut self) -> bool {
+        let (mut links, mut moved, mut buffer) = (std::mem::take(&mut self.links), 0, [0; 64 << 10]);
+        links.retain_mut(|link| {
+            let result = self.receive(link, &mut buffer).and_then(|received| Ok(received + link.send()?));
+            if let Err(error) = &result {
+                self.refusal.get_or_insert_with(|| error.to_string());
+            }
+            result.map(|bytes| moved += bytes).is_ok()
+        });
+        self.links = links;
+        moved > 0
+    }
+
+    fn receive(&mut self, link: &mut Link, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = match link.socket.read(buffer) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
+            result => result?,
+        };
+        self.received_bytes += length;
+        let (mut bytes, is_first) = (&buffer[..length], link.unanswered > 0);
+        let mut count = |refusal: Option<String>| {
+            link.unanswered = link.unanswered.saturating_sub(1);
+            self.successes += usize::from(refusal.is_none());
+            self.refusal = refusal.or(self.refusal.take());
+        };
+        match &mut link.protocol {
+            Protocol::Native(reader) => {
+                while let Some(response) = reader.0.read(&mut bytes, &mut reader.1).map_err(io::Error::other)? {
+                    if response.payload_len() > SHORT_BYTES {
+                        count(None);
+                    } else if !response.is_announcement() {
+                        count(refusal_in(&response));
+                        self.responses.push(response);
+                    }
+                }
+            }
+            Protocol::Grpc(client, calls) => {
+                client.receive(bytes);
+                client.advance().map_err(io::Error::other)?;
+                calls.retain_mut(|(call, is_answered)| {
+                    while let Poll::Ready(result) = call.poll_encoded() {
+                        if !std::mem::replace(is_answered, true) {
+                            count(result.as_ref().err().map(ToString::to_string));
+                        }
+                        let Ok(Some(message)) = result else { return false };
+                        self.message = message;
+                    }
+                    true
+                });
+            }
+            Protocol::Http if is_first => {
+                let text = String::from_utf8_lossy(&bytes[..length.min(SHORT_BYTES)]);
+                count((!text.starts_with("HTTP/1.1 200")).then(|| text.lines().last().unwrap_or_default().to_owned()));
+            }
+            Protocol::Http => {}
+        }
+        Ok(length)
+    }
+}
+
+impl Link {
+    fn send(&mut self) -> io::Result<usize> {
+        if let (Protocol::Grpc(client, _), true) = (&mut self.protocol, self.unsent.is_empty()) {
+            client.advance().map_err(io::Error::other)?;
+            self.unsent = client.take_output();
+        }
+        if self.unsent.is_empty() {
+            return Ok(0);
+        }
+        match self.socket.write(&self.unsent) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
+            result => result.inspect(|sent| self.unsent.advance(*sent)),
+        }
+    }
+}
+
+fn refusal_in(response: &ClientResponse) -> Option<String> {
+    match response {
+        ClientResponse::Refused { refusal, .. } => Some(refusal.to_string()),
+        ClientResponse::Read { payload, .. } | ClientResponse::Written { payload, .. } => {
+            match Reply::decode(payload) {
+                Ok(Reply::Refused(why)) => Some(why.to_string()),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,212 @@
+//! Every message of the native protocol, and every operation of the store.
+
+use crate::{
+    request::{Door, Effect, Request, Shape, Wire},
+    scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
+};
+use iosdb_core::{
+    Change, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, SessionId, Span, UnixTime,
+    message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotSeal, Topic},
+    rights::{Right, UserLimits},
+};
+use iosdb_store::{
+    ChangeQuery, Compare, Keys, List, Measure, Operation, Order, Part, Put, PutLease, Range, Relation, SizeQuery,
+    SortBy, Target, Watch,
+    archive::BackupRequest,
+    auth::{Allow, AuthRequest, Subject},
+    check, encode_list,
+    locks::{LeaseCursor, LeaseQuery},
+    undo::{PlanQuery, Scope},
+};
+use std::fmt::Debug;
+
+/// A request, after the words that tell it from others of its variant.
+type Rows<T> = Vec<(&'static str, T)>;
+
+fn reads(scene: &Scene) -> Rows<Operation<'_>> {
+    let all = Range::new(RANGE);
+    let sorted = |by| Operation::Range(Range { order: Order { by, descending: true }, limit: 1, ..all });
+    let sizes = |measure| Operation::Sizes(SizeQuery { prefix: PREFIX.as_bytes(), measure, cursor: b"", limit: !0 });
+    let leases = |locks| Operation::DescribeLeases(LeaseQuery { locks, from: LeaseCursor::default() });
+    vec![
+        ("all", Operation::Range(all)),
+        ("count", Operation::count(RANGE)),
+        ("old", Operation::Range(Range { at: scene.first, part: Part::Keys, ..all })),
+        ("continued", Operation::Range(Range { at: scene.first, continuation: Some(1), limit: 1, ..all })),
+        ("filtered", Operation::Range(Range { modified: (scene.first, scene.first), ..all })),
+        ("last", sorted(SortBy::Key)),
+        ("by value", sorted(SortBy::Value)),
+        ("", Operation::ShowLease { lease: LEASE, keys: true }),
+        ("", Operation::Leases { from: LeaseId::NONE }),
+        ("keys", sizes(Measure::Keys { depth: u8::MAX })),
+        ("history", sizes(Measure::History { depth: u8::MAX })),
+        ("children", sizes(Measure::Children)),
+        ("matches", sizes(Measure::Matches(&[b'0'; 256]))),
+        ("all", leases(None)),
+        ("locks", leases(Some(RANGE))),
+        ("", Operation::PlanUndo(PlanQuery { keys: RANGE, scope: Scope::after(scene.first, true) })),
+        ("all", Operation::Changes(ChangeQuery::new(RANGE))),
+        ("none", Operation::Changes(ChangeQuery::new(Keys::Between(b"eve/a", b"eve/b")))),
+        ("", Operation::RevisionAt { time: UnixTime(u64::MAX) }),
+    ]
+}
+
+/// In an order in which root's requests succeed.
+fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
+    use AuthRequest::*;
+    let (user, role, key, end, hash) = (name, name, name.as_bytes(), b"", [0; 32]);
+    vec![
+        Enable,
+        Disable,
+        Status,
+        AddUser { name, password: None },
+        SetPassword { name, password: Some(&HASH) },
+        AddRole { name },
+        GrantRole { user, role },
+        GrantPermission { role, key, end, allow: Allow::Read },
+        SetLimits { subject: Subject::Role, name, limits: UserLimits::default() },
+        RevokePermission { role, key, end },
+        RevokeRole { user, role },
+        DeleteRole { name },
+        DeleteUser { name },
+        ShowUser { name: "eve" },
+        ShowRole { name: "eve" },
+        ShowLimits { subject: Subject::User, name: "eve" },
+        Users,
+        Roles,
+        Check(Right::Monitor),
+        PasswordOf { name },
+        IssueToken { name, version: 0, hash },
+        RenewToken { hash },
+        ShowToken { hash },
+        Quotas,
+        SetTokenTtl(Span::secs(600)),
+        TokenTtl,
+    ]
+}
+
+/// Lends all operations to `borrower`.
+fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T) -> T {
+    let (key, new) = (key(0), format!("eve/{}", scene.word));
+    let (key, new, value) = (key.as_bytes(), new.as_bytes(), scene.word.as_bytes());
+    let conditions = [Target::Version(u64::MAX), Target::Value(value), Target::Changed(scene.first)]
+        .map(|target| encode_list(&[Compare { keys: RANGE, relation: Relation::NotEqual, target }]));
+    let none = List::new(&[]);
+    let when = |compares| Operation::If { compares: List::new(compares), then: none, otherwise: none };
+    let leases = encode_list(&(0..scene.size as u64).map(|number| LeaseId(1 + number / 16)).collect::<Vec<_>>());
+    let keep = |previous| Operation::Put(Put { key, value: None, lease: PutLease::Keep, previous });
+    let quota = |limit| Operation::Auth(AuthRequest::SetQuota { prefix: b"eve/", limit });
+    let time = UnixTime(u64::MAX);
+    let mut rows = reads(scene);
+    rows.extend([
+        ("one", Operation::get(key)),
+        ("version", when(&conditions[0])),
+        ("value", when(&conditions[1])),
+        ("changed", when(&conditions[2])),
+        ("new", Operation::put_with_lease(new, value, LEASE)),
+        ("keep", keep(false)),
+        ("previous", keep(true)),
+        ("", Operation::Increment { key, by: 1 }),
+        ("", Operation::PutSequential { prefix: new, value, lease: LEASE }),
+        ("all", Operation::Delete { keys: RANGE, limit: u32::MAX, previous: true }),
+        ("", Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) }),
+        ("", Operation::Refresh { leases: List::new(&leases) }),
+        ("", Operation::Revoke { lease: LEASE }),
+        ("", Operation::Compact { revision: scene.last }),
+        ("", Operation::RaiseRevision { revision: scene.last }),
+        ("", Operation::AllowRewrites),
+        ("", Operation::AllowLarge),
+        ("", Operation::Alarm { alarm: Alarm { member: 0, kind: AlarmKind::NoSpace }, is_active: false }),
+        ("", Operation::Backup(BackupRequest::Follow)),
+        ("", Operation::Backup(BackupRequest::Read { position: 0, time })),
+        ("", Operation::Backup(BackupRequest::Report { time, warn_after: Span::ZERO })),
+        ("none", quota(None)),
+        ("new", quota(Some(40 << 20))),
+    ]);
+    rows.extend(about_users(&scene.word).into_iter().map(|request| ("", Operation::Auth(request))));
+    borrower(rows)
+}
+
+fn messages(scene: &Scene) -> Rows<Body> {
+    let session = SessionId { index: Index(1), position: 1 };
+    // The name must fit into the header of a frame.
+    let user = scene.word.chars().take(16_000).collect();
+    let watch = |from, watch: Watch<'_>| Body::Watch { from, credit: u32::MAX, payload: watch.to_bytes() };
+    let read = |mode| Body::Read { mode, payload: encode_list(&[Operation::count(RANGE)]).into() };
+    let all = Watch { previous: true, ..Watch::new(RANGE) };
+    let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
+    vec![
+        ("", Body::Hello),
+        ("", Body::Members),
+        ("", Body::Register),
+        ("", Body::AskOffer),
+        ("", Body::KeepAlive { session }),
+        ("", Body::Close { session }),
+        ("stale", read(ReadMode::Stale)),
+        ("", Body::Inquire { request: RequestKey::Tag(1) }),
+        ("", Body::Suggest),
+        ("new", watch(scene.last, all)),
+        ("old", watch(scene.first, all)),
+        ("filtered", watch(scene.first, Watch { no_puts: true, no_deletes: true, ..all })),
+        ("", Body::WatchCredit { credit: u32::MAX }),
+        ("", Body::Unwatch),
+        ("", Body::Login(Box::new(Credentials { user, password: "guess".to_owned() }))),
+        ("", Admin::Status.at(NodeId(0))),
+        ("", Admin::Status.into()),
+        ("", Admin::Report.into()),
+        ("", Admin::Roster.into()),
+        ("", Admin::Transfer { to: None }.into()),
+        ("", Admin::ChangeMembers { change, force: false }.into()),
+        ("", Admin::Snapshot { above: Index(1) }.into()),
+        ("", Admin::SnapshotBlock { seal, number: 0 }.into()),
+        ("", Admin::Survey(Topic::Top).into()),
+        ("", Admin::Survey(Topic::Clients).into()),
+        ("", Admin::Survey(Topic::Overview).into()),
+    ]
+}
+
+fn encode(operation: Operation<'_>, scene: &Scene, shape: Shape) -> Wire {
+    let mut payload = encode_list(&[operation]);
+    let is_write = operation.writes() || shape == Shape::Logged;
+    if matches!(shape, Shape::Repeated | Shape::Logged) && check(&payload.repeat(2)).is_ok() {
+        let lifts = if is_write { encode_list(&[Operation::AllowRewrites, Operation::AllowLarge]) } else { Vec::new() };
+        payload = [lifts, payload.repeat(scene.repeats(payload.len()))].concat();
+    }
+    match is_write {
+        true => Wire::Write(payload.into()),
+        false => Wire::Message(Body::Read { mode: ReadMode::Leader, payload: payload.into() }),
+    }
+}
+
+/// The names of the nested variants, and then `note`, as in `Auth SetQuota new`.
+fn name(request: &impl Debug, note: &str) -> String {
+    let text = format!("{request:?}");
+    let variants = text.split([' ', ')']).next().unwrap_or_default().split('(');
+    let depth = if ["Auth", "Admin", "Backup"].iter().any(|group| text.starts_with(group)) { 3 } else { 1 };
+    variants.take(depth).chain([note]).collect::<Vec<_>>().join(" ").trim_end().to_owned()
+}
+
+pub fn requests() -> Vec<Request> {
+    let of_operation = |(row, (note, operation)): (usize, (&str, Operation<'_>))| Request {
+        door: Door::Native,
+        name: name(&operation, note),
+        effect: match operation {
+            Operation::Delete { .. } | Operation::Increment { .. } => Effect::Destroys,
+            Operation::Revoke { .. } | Operation::Compact { .. } => Effect::Destroys,
+            Operation::Auth(AuthRequest::Disable) => Effect::Disables,
+            _ => Effect::Answers,
+        },
+        encode: Box::new(move |scene, shape| operations(scene, |rows| encode(rows[row].1, scene, shape))),
+    };
+    let of_message = |(row, (note, body)): (usize, (&str, Body))| Request {
+        door: Door::Native,
+        name: name(&body, note),
+        effect: if matches!(body, Body::Login(_)) { Effect::Waits } else { Effect::Answers },
+        encode: Box::new(move |scene, _| Wire::Message(messages(scene).swap_remove(row).1)),
+    };
+    let scene = Scene::new(1);
+    let mut all: Vec<Request> = operations(&scene, |rows| rows.into_iter().enumerate().map(of_operation).collect());
+    all.extend(messages(&scene).into_iter().enumerate().map(of_message));
+    all
+}

@@ -1,0 +1,70 @@
+//! Every route of HTTP outside the JSON gateway, and every text command.
+
+use crate::{
+    request::{Door, Effect, Request, Shape, Wire},
+    scene::Scene,
+};
+
+/// These are also served at the address `metrics`.
+const PROBES: [&str; 5] =
+    ["GET /metrics", "GET /livez", "GET /readyz?verbose&exclude=<WORD>", "GET /health?exclude=<WORD>", "GET /version"];
+
+/// A method, a path, and a body if there is one.
+const ROUTES: &[&str] = &[
+    "GET /ui/",
+    "GET /ui/main.js",
+    "GET /openapi.json",
+    "GET /overview",
+    "OPTIONS /<WORD>",
+    "GET /keys/<KEY>",
+    "HEAD /keys/<KEY>",
+    "PUT /keys/eve/value <WORD>",
+    "DELETE /keys/<NEW>",
+    "GET /request/get/eve%2F<WORD>",
+    "POST /request get <KEY>",
+    "POST /request exists <NEW>",
+    "POST /request count --prefix <PREFIX>",
+    "POST /request print",
+    "POST /request ls <PREFIX>",
+    "POST /request ls <PREFIX> --keys-only --at <FIRST>",
+    "POST /request update <NEW> \"<WORD>\" --lease <LEASE>",
+    "POST /request put <NEW> <WORD> --sequential",
+    "POST /request cas <KEY> <WORD> <WORD>",
+    "POST /request incr <NEW>/number",
+    "POST /request if version(prefix <PREFIX>) != 999999999 then exists <KEY> end",
+    "POST /request lease grant 60s",
+    "POST /request lease refresh <LEASE>",
+    "POST /request lease show <LEASE>",
+    "POST /request lease ls",
+];
+
+const DESTRUCTIVE: [&str; 3] =
+    ["POST /request delete --prefix <PREFIX>", "POST /request lease revoke <LEASE>", "POST /request compact <LAST>"];
+
+fn encode(door: Door, row: &str, scene: &Scene, shape: Shape) -> Wire {
+    let (line, body) = row.match_indices(' ').nth(1).map_or((row, ""), |(at, _)| (&row[..at], &row[at + 1..]));
+    let fill = |template, number| scene.fill(template, number, str::to_owned);
+    let mut commands = vec![fill(body, 0)];
+    if line == "POST /request" && matches!(shape, Shape::Repeated | Shape::Logged) {
+        commands.extend((1..scene.repeats(commands[0].len())).map(|number| fill(body, number)));
+        commands.extend((shape == Shape::Logged).then(|| "put eve/logged 1".to_owned()));
+    }
+    Wire::Http { line: fill(line, 0), body: commands.join("; ").into(), is_monitoring: door == Door::Monitoring }
+}
+
+pub fn requests() -> impl Iterator<Item = Request> {
+    let tables: [(_, _, &[&str]); 4] = [
+        (Door::Monitoring, Effect::Answers, &PROBES),
+        (Door::Http, Effect::Answers, &PROBES),
+        (Door::Http, Effect::Answers, ROUTES),
+        (Door::Http, Effect::Destroys, &DESTRUCTIVE),
+    ];
+    tables.into_iter().flat_map(|(door, effect, rows)| {
+        rows.iter().map(move |&row| Request {
+            door,
+            name: row.to_owned(),
+            effect,
+            encode: Box::new(move |scene, shape| encode(door, row, scene, shape)),
+        })
+    })
+}

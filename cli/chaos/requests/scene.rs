@@ -1,0 +1,72 @@
+//! The keys, lease and revisions on which states and requests agree.
+
+use argon2::{Argon2, Params, PasswordHasher, password_hash::SaltString};
+use iosdb_core::{LeaseId, Revision};
+use iosdb_store::Keys;
+use std::sync::LazyLock;
+
+pub const PREFIX: &str = "eve/s/";
+const END: &str = "eve/s0";
+pub const RANGE: Keys<'static> = Keys::Between(PREFIX.as_bytes(), END.as_bytes());
+pub const LEASE: LeaseId = LeaseId(1);
+/// Below the limits for a request, also in base64.
+pub const BYTES_MAX: usize = 1_400_000;
+pub const PASSWORD: &str = "password";
+
+/// The cheapest possible hash of [`PASSWORD`], because the search starts hundreds of members.
+pub static HASH: LazyLock<String> = LazyLock::new(|| {
+    let hasher = Argon2::from(Params::new(8, 1, 1, None).expect("these are the lowest costs"));
+    let salt = SaltString::encode_b64(&[0; 16]).expect("the salt has the usual length");
+    hasher.hash_password(PASSWORD.as_bytes(), &salt).expect("the password is short").to_string()
+});
+
+/// A key of a state. Every state has the key 0.
+pub fn key(number: usize) -> String {
+    format!("{PREFIX}{number:058}")
+}
+
+/// The arguments of requests.
+#[derive(Clone, Debug, Default)]
+pub struct Scene {
+    /// The size of the state. Requests grow with it.
+    pub size: usize,
+    /// The oldest revision of the state that can be read.
+    pub(crate) first: Revision,
+    pub(crate) last: Revision,
+    /// Stands wherever a request has free text: in a value, a name or a new key.
+    pub(crate) word: String,
+}
+
+impl Scene {
+    pub fn new(size: usize) -> Self {
+        Self { size, word: "w".to_owned(), ..Self::default() }
+    }
+
+    /// How often one request repeats a part of `bytes` bytes.
+    pub(crate) fn repeats(&self, bytes: usize) -> usize {
+        (self.size / 16).min(BYTES_MAX / bytes.max(1)).max(1)
+    }
+
+    /// Replaces the placeholders in the repetition `number` of a template. `<KEY>` exists, and `<NEW>` need not.
+    /// `bytes` encodes the placeholders that stand for bytes.
+    pub(crate) fn fill(&self, template: &str, number: usize, bytes: fn(&str) -> String) -> String {
+        let value = |name: &str| match name {
+            "KEY" => bytes(&key(number)),
+            "NEW" => bytes(&format!("eve/{}{number}", self.word)),
+            "PREFIX" => bytes(PREFIX),
+            "END" => bytes(END),
+            "LOCK" => bytes(PREFIX.trim_end_matches('/')),
+            "VALUE" => bytes(&self.word),
+            "WORD" => self.word.clone(),
+            "BCRYPT" => bytes(&format!("$2a$04${}", ".".repeat(53))),
+            "PASSWORD" => PASSWORD.to_owned(),
+            "LEASE" => LEASE.0.to_string(),
+            "FIRST" => self.first.0.to_string(),
+            "SECOND" => (self.first.0 + 1).to_string(),
+            "LAST" => self.last.0.to_string(),
+            _ => panic!("{template} has the unknown placeholder {name}"),
+        };
+        let parts = template.split(['<', '>']).enumerate();
+        parts.map(|(index, part)| if index % 2 == 0 { part.to_owned() } else { value(part) }).collect()
+    }
+}

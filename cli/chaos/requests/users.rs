@@ -1,0 +1,205 @@
+//! The callers: their accounts, their ordinary clients, and the senders of their hostile requests.
+
+use crate::{
+    exchange::{Exchange, Protocol},
+    request::Wire,
+    scene::{HASH, PASSWORD},
+};
+use bytes::Bytes;
+use iosdb_client::driver::{Driver, DriverOptions};
+use iosdb_core::{
+    Credentials, Index, Revision, Sequence, SessionId, Span,
+    client::{ClientOptions, Outcome},
+    message::{Body, ClientRequest, ClientResponse},
+    rights::UserLimits,
+    service::Access,
+};
+use iosdb_gateway::{
+    client::Client,
+    messages::etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
+};
+use iosdb_store::{
+    Operation, Reply,
+    auth::{Allow, AuthRequest, Subject},
+    encode_list,
+};
+use prost::Message;
+use std::{io, net::SocketAddr};
+
+const TIMEOUT: Span = Span::secs(30);
+/// The most writes that a session may have in flight.
+const SESSION_WRITES: usize = 64;
+/// The most bytes in the copies of one request.
+const BATCH_BYTES: usize = 64 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Caller {
+    Stranger,
+    /// The user `eve`, who has one prefix and a quota.
+    Limited,
+    Root,
+}
+
+impl Caller {
+    pub const ALL: [Self; 3] = [Self::Stranger, Self::Limited, Self::Root];
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Ports {
+    pub client: SocketAddr,
+    pub metrics: SocketAddr,
+}
+
+fn credentials(name: &str) -> Credentials {
+    Credentials { user: name.to_owned(), password: PASSWORD.to_owned() }
+}
+
+/// An ordinary client, which retries.
+pub struct User(Driver);
+
+impl User {
+    pub fn new(name: Option<&str>, member: Ports) -> io::Result<Self> {
+        let client = ClientOptions { credentials: name.map(credentials), ..ClientOptions::default() };
+        Driver::new(&[member.client.to_string()], DriverOptions { client, ..DriverOptions::default() }).map(Self)
+    }
+
+    pub fn write(&mut self, operations: &[Operation<'_>]) -> io::Result<(Revision, Bytes)> {
+        done(self.0.call(Access::Write, encode_list(operations).into(), TIMEOUT)?)
+    }
+
+    /// Sends many requests, several at a time. Stops after the first that fails.
+    pub(crate) fn write_all(&mut self, mut requests: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
+        loop {
+            let (deadline, mut outcomes, mut count) = (self.0.now() + TIMEOUT, Vec::new(), 0);
+            for request in requests.by_ref().take(SESSION_WRITES) {
+                self.0.submit(Access::Write, request.into(), deadline);
+                count += 1;
+            }
+            while outcomes.len() < count {
+                self.0.turn(None)?;
+                outcomes.extend(self.0.completions().map(|completion| completion.outcome));
+            }
+            outcomes.into_iter().try_for_each(|outcome| done(outcome).map(drop))?;
+            if count < SESSION_WRITES {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn done(outcome: Outcome) -> io::Result<(Revision, Bytes)> {
+    let Outcome::Done { revision, reply } = outcome else { return Err(io::Error::other(format!("{outcome:?}"))) };
+    match Reply::decode(&reply) {
+        Ok(Reply::Refused(why)) => Err(io::Error::other(why)),
+        _ => Ok((revision, reply)),
+    }
+}
+
+/// Adds `root`, the limited user, and `ada` and `bob`, who have no keys. Then turns authentication on.
+pub fn add_users(member: Ports, quota: u64, limits: UserLimits) -> io::Result<()> {
+    use AuthRequest::*;
+    let users = ["root", "eve", "ada", "bob"].map(|name| AddUser { name, password: Some(&HASH) });
+    let rights = [
+        GrantRole { user: "root", role: "root" },
+        AddRole { name: "eve" },
+        GrantPermission { role: "eve", key: b"eve/", end: b"eve0", allow: Allow::ReadWrite },
+        GrantRole { user: "eve", role: "eve" },
+        SetQuota { prefix: b"eve/", limit: Some(quota) },
+        SetLimits { subject: Subject::User, name: "eve", limits },
+        SetTokenTtl(Span::secs(24 * 3600)),
+        Enable,
+    ];
+    let mut user = User::new(None, member)?;
+    users.into_iter().chain(rights).try_for_each(|request| user.write(&[Operation::Auth(request)]).map(drop))
+}
+
+/// Sends the requests of one caller, each on new connections.
+pub struct Sender {
+    /// The user's name and token.
+    login: Option<(&'static str, String)>,
+}
+
+impl Sender {
+    pub fn new(caller: Caller, member: Ports) -> io::Result<Self> {
+        let stranger = Self { login: None };
+        let name = match caller {
+            Caller::Stranger => return Ok(stranger),
+            Caller::Limited => "eve",
+            Caller::Root => "root",
+        };
+        let messages = vec![AuthenticateRequest { name: name.into(), password: PASSWORD.into() }.encode_to_vec()];
+        let mut login =
+            stranger.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
+        login.await_answers()?;
+        login.refusal.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
+        Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
+    }
+
+    /// Connects, and queues copies of a request, so that [`Exchange::turn`] sends them together.
+    pub fn prepare(&self, member: Ports, wire: &Wire, copies: usize) -> io::Result<Exchange> {
+        let (mut exchange, copies) = (Exchange::default(), copies.min(BATCH_BYTES / wire.bytes().max(1)));
+        let token = self.login.as_ref().map(|(_, token)| token.as_str());
+        match wire {
+            Wire::Message(body) => {
+                self.log_in(member, &mut exchange)?;
+                exchange.queue(tagged(vec![body.clone(); copies]), copies)?;
+            }
+            Wire::Write(payload) => {
+                self.log_in(member, &mut exchange)?;
+                let writes =
+                    sessions(&mut exchange, copies.div_ceil(SESSION_WRITES))?.into_iter().flat_map(|session| {
+                        (1..=SESSION_WRITES as u64).map(Sequence).map(move |sequence| Body::Write {
+                            session,
+                            sequence,
+                            acked: Sequence(0),
+                            timeout: TIMEOUT,
+                            payload: payload.clone(),
+                        })
+                    });
+                exchange.queue(tagged(writes.take(copies)), copies)?;
+            }
+            Wire::Grpc { path, messages } => {
+                let (mut client, mut calls) = (Box::new(Client::new("http://localhost")), Vec::new());
+                for _ in 0..copies {
+                    let call = client.open(path, token.map(|token| ("token", token)).as_slice());
+                    let mut call = call.map_err(io::Error::other)?.expect("the server has set no limit yet");
+                    messages.iter().for_each(|message| call.send_encoded(message));
+                    call.close();
+                    calls.push((call, false));
+                }
+                exchange.connect(member.client, Protocol::Grpc(client, calls), Bytes::new(), copies)?;
+            }
+            Wire::Http { line, body, is_monitoring } => {
+                let login = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+                let head =
+                    format!("{line} HTTP/1.1\r\nHost: localhost\r\n{login}Content-Length: {}\r\n\r\n", body.len());
+                let request = Bytes::from([head.as_bytes(), body].concat());
+                let to = if *is_monitoring { member.metrics } else { member.client };
+                (0..copies).try_for_each(|_| exchange.connect(to, Protocol::Http, request.clone(), 1))?;
+            }
+        }
+        Ok(exchange)
+    }
+
+    fn log_in(&self, member: Ports, exchange: &mut Exchange) -> io::Result<()> {
+        exchange.connect(member.client, Protocol::Native(Box::default()), Bytes::new(), 0)?;
+        let Some((name, _)) = self.login else { return Ok(()) };
+        exchange.queue(tagged([Body::Login(Box::new(credentials(name))), Body::Members]), 1)?;
+        exchange.await_answers()
+    }
+}
+
+/// Registers sessions. A caller who is refused one makes it up.
+fn sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<SessionId>> {
+    exchange.queue(tagged(vec![Body::Register; count]), count)?;
+    exchange.await_answers()?;
+    let session = |response: &ClientResponse| match response {
+        ClientResponse::Registered { session, .. } => *session,
+        _ => SessionId { index: Index(1), position: 1 },
+    };
+    Ok(exchange.responses.iter().map(session).collect())
+}
+
+fn tagged(bodies: impl IntoIterator<Item = Body>) -> impl Iterator<Item = ClientRequest> {
+    (1..).zip(bodies).map(|(tag, body)| ClientRequest::new(tag, body))
+}

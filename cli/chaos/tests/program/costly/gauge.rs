@@ -1,0 +1,137 @@
+//! Measures the node's thread from outside: an allocator counts its bytes, and the log says where each step ends.
+
+#![expect(unsafe_code, reason = "only an allocator can count what is allocated")]
+
+use iosdb_net::clock::thread_processor_time;
+use mimalloc::MiMalloc;
+use std::{
+    alloc::{GlobalAlloc, Layout},
+    cell::Cell,
+    fmt,
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::{
+        Mutex, Once,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::{filter::Targets, layer::Context, prelude::*};
+
+/// Times are nanoseconds of the processor.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Cost {
+    pub step_time: u64,
+    /// The most bytes that one step allocates, whether it frees them or not. This shows copying without a clock.
+    pub step_bytes: u64,
+    pub total_time: u64,
+    /// The most bytes in use at once, including the state.
+    pub peak_bytes: u64,
+    /// How many more bytes are in use afterwards.
+    pub kept_bytes: u64,
+}
+
+impl fmt::Display for Cost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (time, bytes, peak) = (self.step_time / 1_000_000, self.step_bytes >> 20, self.peak_bytes >> 20);
+        write!(f, "step {time} ms and {bytes} MiB, peak {peak} MiB")
+    }
+}
+
+static LIVE: AtomicU64 = AtomicU64::new(0);
+static PEAK: AtomicU64 = AtomicU64::new(0);
+static COST: Mutex<Option<Cost>> = Mutex::new(None);
+/// The kernel's file `stat` for the node's thread.
+static STAT: Mutex<Option<File>> = Mutex::new(None);
+
+thread_local! {
+    /// On a node's thread: when its step began, and the bytes allocated since.
+    static STEP: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
+}
+
+/// A byte after each block says whether the node allocated it, because another thread may free it.
+struct CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+// SAFETY: each block comes from `MiMalloc` and returns there, with the same layout, which has room for the mark.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let (size, step) = (layout.size(), STEP.get());
+        let Ok(marked) = Layout::from_size_align(size + 1, layout.align()) else { return std::ptr::null_mut() };
+        if let Some((start, bytes)) = step {
+            STEP.set(Some((start, bytes + size as u64)));
+            PEAK.fetch_max(LIVE.fetch_add(size as u64, Relaxed) + size as u64, Relaxed);
+        }
+        // SAFETY: the layout is not empty, and the mark is its last byte.
+        unsafe {
+            let block = MiMalloc.alloc(marked);
+            if !block.is_null() {
+                *block.add(size) = u8::from(step.is_some());
+            }
+            block
+        }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let size = layout.size();
+        // SAFETY: `alloc` has checked this layout, and written the mark.
+        unsafe {
+            if *block.add(size) == 1 {
+                LIVE.fetch_sub(size as u64, Relaxed);
+            }
+            MiMalloc.dealloc(block, Layout::from_size_align_unchecked(size + 1, layout.align()));
+        }
+    }
+}
+
+struct Steps;
+
+impl<S: Subscriber> tracing_subscriber::Layer<S> for Steps {
+    fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
+        let now = thread_processor_time().0;
+        let Some((start, bytes)) = STEP.replace(Some((now, 0))) else {
+            *STAT.lock().unwrap() = Some(File::open("/proc/thread-self/stat").unwrap());
+            return;
+        };
+        if let Some(cost) = &mut *COST.lock().unwrap() {
+            cost.step_time = cost.step_time.max(now - start);
+            cost.step_bytes = cost.step_bytes.max(bytes);
+            cost.total_time += now - start;
+        }
+    }
+}
+
+/// Call this before a node starts. Only one node may run at a time.
+pub fn install() {
+    static ONCE: Once = Once::new();
+    let targets = Targets::new().with_target("steps", Level::TRACE);
+    ONCE.call_once(|| tracing_subscriber::registry().with(Steps).with(targets).init());
+}
+
+/// Whether the node waits for input. Bytes on the loopback interface wake it before `write` returns.
+pub fn is_idle() -> bool {
+    let mut text = [0; 48];
+    STAT.lock().unwrap().as_ref().expect("the node logs its steps").read_at(&mut text, 0).expect("the node is alive");
+    String::from_utf8_lossy(&text).contains(") S ")
+}
+
+/// Holds the node at the end of its next step, so that everything which `send` sends arrives together.
+pub fn together<T>(send: impl FnOnce() -> T) -> T {
+    let _held = COST.lock().unwrap();
+    send()
+}
+
+pub fn live_bytes() -> u64 {
+    LIVE.load(Relaxed)
+}
+
+pub fn measure(work: impl FnOnce()) -> Cost {
+    let live = live_bytes();
+    PEAK.store(live, Relaxed);
+    *COST.lock().unwrap() = Some(Cost::default());
+    work();
+    let cost = COST.lock().unwrap().take().unwrap();
+    Cost { peak_bytes: PEAK.load(Relaxed), kept_bytes: live_bytes().saturating_sub(live), ..cost }
+}

@@ -1,0 +1,123 @@
+//! A real member in this process, in a hostile state.
+
+use super::gauge::{self, Cost};
+use iosdb_chaos::{Caller, Case, Effect, Exchange, Ports, Sender, Stage, State, User, add_users, pause};
+use iosdb_config::ClusterFile;
+use iosdb_core::{NodeId, Span, rights::UserLimits};
+use iosdb_harness::{Addresses, configuration, unique_loopback_address};
+use iosdb_net::clock::Clock;
+use iosdb_server::{Persistence, Server, ServerConfig};
+use iosdb_store::{Operation, Store, archive::BackupRequest};
+
+/// The member's setting `memory`.
+pub const BUDGET: u64 = 256 << 20;
+const QUOTA: u64 = 40 << 20;
+const KEPT_BYTES_MIN: u64 = 32 << 10;
+const TIMEOUT: Span = Span::secs(120);
+/// For each unit of size, the client reads this much of the replies. Then it hangs up.
+const READ_BYTES: usize = 256;
+
+pub struct Member {
+    server: Option<Server>,
+    ports: Ports,
+    state: &'static State,
+    stage: Stage,
+    senders: [Sender; 3],
+    is_destroyed: bool,
+    _directory: tempfile::TempDir,
+}
+
+impl Member {
+    pub fn start(state: &'static State, size: usize) -> Self {
+        gauge::install();
+        let (node, addresses) = (NodeId(0), Addresses::on_host(unique_loopback_address()));
+        let ports = Ports { client: addresses.client, metrics: addresses.http };
+        // Small segments only make the start quick.
+        let settings =
+            format!("[node]\nmemory = {BUDGET}\n[journal]\nsegment_bytes = \"4MiB\"\nsegment_records = 4096\n");
+        let file = ClusterFile::parse("ios.toml", &configuration(&settings, &[addresses])).unwrap();
+        let reserved = file.reservations().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let (peers, data) = ([(node, addresses.peer.to_string())].into(), directory.path().join("n0"));
+        let mut config = ServerConfig {
+            options: reserved.options,
+            limits: reserved.clients,
+            retention: reserved.retention,
+            persistence: Persistence::None,
+            ..ServerConfig::new(node, file.configuration.clone(), peers, ports.client.to_string(), data)
+        };
+        config.clients.metrics = Some(ports.metrics.to_string());
+        iosdb_server::format(&config.data, node, &config.configuration).unwrap();
+        let server = Some(Server::start(config, Store::new(reserved.store)).unwrap());
+        User::new(None, ports).unwrap().write(&[Operation::Backup(BackupRequest::Follow)]).unwrap();
+        add_users(ports, QUOTA, UserLimits::default()).unwrap();
+        let senders = Caller::ALL.map(|caller| Sender::new(caller, ports).unwrap());
+        let stage = Stage::new(ports, size).unwrap();
+        Self { server, ports, state, stage, senders, is_destroyed: true, _directory: directory }
+    }
+
+    /// Sends `copies` of the request together. Also returns the refusal, if none of them succeeded.
+    pub fn measure(&mut self, case: Case, copies: usize) -> (Cost, Option<String>) {
+        let (mut cost, refusal) = self.send(case, copies);
+        // Buffers and caches fill only once. What a second request keeps, too, may add up in a batch.
+        if case.request.effect >= Effect::Destroys || cost.kept_bytes < KEPT_BYTES_MIN {
+            cost.kept_bytes = 0;
+        } else if cost.peak_bytes < BUDGET / 2 && copies == 1 {
+            let live = gauge::live_bytes();
+            self.send(case, 1);
+            cost.kept_bytes = cost.kept_bytes.min(gauge::live_bytes().saturating_sub(live));
+        }
+        (cost, refusal)
+    }
+
+    fn send(&mut self, case: Case, copies: usize) -> (Cost, Option<String>) {
+        let name = format!("{}, {case}", self.state.name);
+        if self.is_destroyed {
+            self.stage.build(self.state).unwrap_or_else(|error| panic!("before {name}: {error}"));
+        }
+        let wire = case.request.encode(&self.stage.scene, case.shape);
+        let prepared = self.senders[case.caller as usize].prepare(self.ports, &wire, copies);
+        let (mut exchange, mut refusal) = (prepared.unwrap_or_else(|error| panic!("{name}: {error}")), None);
+        self.settle(&name, &mut Exchange::default(), false);
+        let cost = gauge::measure(|| {
+            let waits = case.request.effect == Effect::Waits;
+            self.settle(&name, &mut exchange, !waits);
+            if waits {
+                // Once a later write is done, so are those of the request.
+                self.stage.mark().unwrap();
+                self.settle(&name, &mut exchange, false);
+            }
+            refusal = exchange.refusal.take().filter(|_| exchange.successes == 0);
+            drop(exchange);
+            self.settle(&name, &mut Exchange::default(), false);
+        });
+        self.is_destroyed = case.request.effect == Effect::Destroys && refusal.is_none();
+        (cost, refusal)
+    }
+
+    /// Takes turns with the member until neither has anything to do. So the client is as slow a reader as can be.
+    fn settle(&self, name: &str, exchange: &mut Exchange, needs_answers: bool) {
+        let mut clock = Clock::default();
+        let start = clock.now();
+        while exchange.received_bytes < (self.stage.scene.size * READ_BYTES).max(64 << 10) {
+            let waited = clock.now().since(start);
+            assert!(waited < TIMEOUT, "{name}: no answer, or the member stays busy");
+            if gauge::is_idle() {
+                if gauge::together(|| exchange.turn()) {
+                    continue;
+                } else if !needs_answers || exchange.is_answered() {
+                    return;
+                }
+            }
+            pause(Span(waited.0 / 16).min(Span::millis(2)));
+        }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let server = self.server.take().unwrap();
+        server.stopper().stop();
+        assert!(server.join().is_ok() || std::thread::panicking(), "the member has panicked");
+    }
+}
