@@ -18,8 +18,8 @@
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
 //!
-//! Two subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, and [`overload`]
-//! sends more writes than the cluster can handle.
+//! Three subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, [`costly`] sends
+//! the most costly requests, and [`overload`] sends more writes than the cluster can handle.
 
 mod arguments;
 mod plan;
@@ -45,11 +45,14 @@ mod report;
 mod outcome;
 mod run;
 mod abuse;
+mod cgroup;
+mod costly;
 mod overload;
 
 use abuse::AbuseOptions;
 use arguments::ChaosOptions;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use costly::CostlyOptions;
 use iosdb::{
     exit::{CommandError, Exit},
     logging,
@@ -89,6 +92,13 @@ enum Command {
     #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
                              ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Abuse(AbuseOptions),
+    /// Send the most costly requests of a limited user and a stranger to three members with limited memory
+    ///
+    /// Each member runs in a cgroup, which needs root. The exit code is 8 if a member is killed or does not restart, if
+    /// there is an election, if another user loses a lease, or if a step takes too long.
+    #[command(before_help = "Examples:\n  ios-chaos costly\n  \
+                             ios-chaos costly --memory 2GiB --quota 40MiB --for 1m --ios target/release/ios")]
+    Costly(CostlyOptions),
     /// Throttle the links or the disks of a temporary cluster, and measure the cluster at 0.5 to 10 times its capacity
     ///
     /// --timeout sets the deadline of each write. The exit code is 8 if goodput falls, if refreshes of a lease are
@@ -126,6 +136,7 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
     match command {
         None => run::run(&global, &chaos),
         Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),
+        Some(Command::Costly(bench)) => costly::costly(&global, &bench),
         Some(Command::Overload(bench)) => overload::overload(&global, &bench),
     }
 }

@@ -19,12 +19,16 @@ pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
 impl Baseline {
     /// How far the peak of each process exceeds its baseline, in bytes. Sorted in ascending order.
     pub fn growth(&self) -> Vec<u64> {
-        let increases =
-            self.0.iter().filter_map(|(pid, bytes)| Some(read_status_bytes(*pid, "VmHWM:")?.saturating_sub(*bytes)));
+        let increases = self.0.iter().filter_map(|(pid, bytes)| Some(peak(*pid)?.saturating_sub(*bytes)));
         let mut increases: Vec<u64> = increases.collect();
         increases.sort_unstable();
         increases
     }
+}
+
+/// The highest resident memory of a process in bytes. `None` once the process has ended.
+pub fn peak(pid: u32) -> Option<u64> {
+    read_status_bytes(pid, "VmHWM:")
 }
 
 fn read_status_bytes(pid: u32, field: &str) -> Option<u64> {

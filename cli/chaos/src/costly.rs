@@ -1,0 +1,285 @@
+//! `ios-chaos costly`: a limited user and a stranger attack three members that have default settings and little memory.
+//!
+//! In each round the user builds a hostile state. She sends a batch of one of the search's worst requests, and batches
+//! of random others. The stranger sends batches of random requests. Meanwhile another user refreshes a lease.
+
+use crate::cgroup::Cgroup;
+use clap::Args;
+use iosdb::{
+    bench::{local::TempDir, memory},
+    exit::{CommandError, Exit},
+    options::{Format, Global, span},
+    output::line,
+    own_path,
+};
+use iosdb_chaos::{Caller, Case, Effect, Ports, Scene, Sender, Stage, User, Wire, add_users, pause, worst};
+use iosdb_core::{
+    LeaseId, Span, Time, View,
+    message::{Admin, ClientResponse, Status},
+    rights::UserLimits,
+    units,
+};
+use iosdb_harness::{Addresses, LocalCluster, MemberProcess, unique_loopback_address};
+use iosdb_net::clock::Clock;
+use iosdb_server::raise_file_limit;
+use iosdb_store::{List, Operation, encode_list};
+use rand::{SeedableRng, seq::IndexedRandom};
+use rand_chacha::ChaCha8Rng;
+use serde_json::{Value, json};
+use std::{
+    fs, io,
+    num::NonZeroU32,
+    os::unix::process::CommandExt,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+const START_TIMEOUT: Span = Span::secs(120);
+const METRICS_PORT: u16 = 7500;
+/// The limits that `docs/operations/users.md` suggests.
+const LIMITS: UserLimits = UserLimits {
+    requests_per_second: NonZeroU32::new(1000),
+    watches: NonZeroU32::new(100),
+    leases: NonZeroU32::new(100),
+};
+/// Bytes of the quota for each unit of a state's size. States fill most of the quota.
+const UNIT_BYTES: u64 = 480;
+/// The sizes of batches. The largest is just within the user's rate.
+const COPIES: [usize; 3] = [8, 128, 900];
+/// How long a sender waits for the answers to a batch.
+const PATIENCE: Span = Span::secs(1);
+const TICK: Span = Span::millis(10);
+const LEASE: LeaseId = LeaseId(1 << 40);
+const LEASE_TTL: Span = Span::secs(5);
+
+#[derive(Args, Clone, Debug)]
+pub struct CostlyOptions {
+    /// Memory of each member's cgroup
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = units::size)]
+    memory: u64,
+    /// Quota of the limited user. Her states and requests grow with it
+    #[arg(long, value_name = "SIZE", default_value = "10MiB", value_parser = units::size)]
+    quota: u64,
+    /// How long to send requests
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = span)]
+    length: Span,
+    /// Highest accepted processor time of one step
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = span)]
+    step_at_most: Span,
+    /// Decides the random requests and their members
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    seed: u64,
+    /// The program that the members run [default: this one]
+    #[arg(long, value_name = "PATH")]
+    ios: Option<PathBuf>,
+    /// Directory for the data of the temporary cluster; a subdirectory is created and removed
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    data: PathBuf,
+}
+
+fn now() -> Time {
+    Clock::default().now()
+}
+
+fn ports(member: &MemberProcess) -> Ports {
+    Ports { client: member.client, metrics: (member.client.ip(), METRICS_PORT).into() }
+}
+
+pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandError> {
+    raise_file_limit(4096);
+    let groups = (0..3).map(|id| Cgroup::create(&format!("n{id}"), options.memory)).collect::<io::Result<Vec<_>>>();
+    let groups = groups.map_err(|error| CommandError::system("create a cgroup, which needs root", error))?;
+    let (directory, program) = (TempDir::create(&options.data)?, options.ios.clone().map_or_else(own_path, Ok)?);
+    let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
+    let mut cluster = LocalCluster::prepare(&program, directory.path(), "", &addresses)?;
+    start(&mut cluster, &groups)?;
+    cluster.await_leader(START_TIMEOUT)?;
+    let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
+    let failed = |error| CommandError::system("prepare the users", error);
+    add_users(members[0], options.quota, LIMITS).map_err(failed)?;
+    let root = Sender::new(Caller::Root, members[0]).map_err(failed)?;
+    let statuses = || members.iter().filter_map(|member| status(&root, *member)).collect::<Vec<_>>();
+    let view = |statuses: &[Status]| statuses.iter().map(|status| status.view).max().unwrap_or(View::ZERO);
+
+    let (mut report, before) = (Report::default(), statuses());
+    attack(&cluster, options, &mut report).map_err(failed)?;
+    let after = statuses();
+    report.violations.extend(cluster.check().err().map(|error| error.to_string()));
+    report.require(after.len() == members.len(), "a member does not answer");
+    report.require(view(&after) <= view(&before), "there was an election");
+
+    start(&mut cluster, &groups)?;
+    let (applied, deadline) = (after.iter().map(|status| status.applied).max(), now() + START_TIMEOUT);
+    let is_back = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
+    let are_back = || statuses().iter().filter(is_back).count() == members.len();
+    while !are_back() && cluster.check().is_ok() && now() < deadline {
+        pause(Span::millis(200));
+    }
+    report.require(are_back(), "not all members restart");
+    report.observe(&cluster);
+    report.step_us = cluster.members().iter().filter_map(longest_step_us).max();
+    report.require(report.step_us.is_some(), "the members logged no long step: the load is too light to tell");
+    report.require(report.step_us <= Some(options.step_at_most.0 / 1000), "a step took too long");
+    report.finish(global)
+}
+
+/// Kills the members that run, and starts all.
+fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandError> {
+    cluster.ids().for_each(|id| _ = cluster.get_mut(id).kill());
+    for (id, group) in cluster.ids().zip(groups) {
+        let member = cluster.get_mut(id);
+        let mut command = group.wrap(member.serve_command().args(["--log", "info,steps=debug"]));
+        member.spawn(command.env("IOS_METRICS", ports(member).metrics.to_string()).process_group(0))?;
+    }
+    Ok(())
+}
+
+fn status(root: &Sender, member: Ports) -> Option<Status> {
+    let mut exchange = root.prepare(member, &Wire::Message(Admin::Status.into()), 1).ok()?;
+    exchange.await_answers().ok()?;
+    if let ClientResponse::Status { status, .. } = exchange.responses.pop()? { Some(*status) } else { None }
+}
+
+fn longest_step_us(member: &MemberProcess) -> Option<u64> {
+    let log = fs::read_to_string(&member.log_file).ok()?;
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let (time, line) =
+        lines.filter_map(|it| Some((it["fields"]["processor_us"].as_u64()?, it))).max_by_key(|it| it.0)?;
+    tracing::info!(member = member.id, processor_us = time, at = line["timestamp"].as_str(), "longest step");
+    Some(time)
+}
+
+/// Runs both attackers. This thread refreshes the lease and watches the memory, until the time is up or a member dies.
+fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) -> io::Result<()> {
+    let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
+    let mut holder = User::new(Some("bob"), members[0])?;
+    holder.write(&[Operation::Grant { lease: LEASE, ttl: LEASE_TTL }])?;
+    let (end, lease, is_over) = (now() + options.length, encode_list(&[LEASE]), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let (members, is_over) = (&members, &is_over);
+        let attackers = [Caller::Limited, Caller::Stranger]
+            .map(|caller| scope.spawn(move || Attacker::run(caller, members, options, is_over)));
+        while now() < end && report.observe(cluster) {
+            let start = now();
+            // A refresh may fail. What counts is whether the lease exists in the end.
+            let _ = holder.write(&[Operation::Refresh { leases: List::new(&lease) }]);
+            report.refresh = report.refresh.max(now().since(start));
+            pause(Span::secs(1));
+        }
+        is_over.store(true, Relaxed);
+        let revoked = holder.write(&[Operation::Revoke { lease: LEASE }]);
+        report.violations.extend(revoked.err().map(|error| format!("another user lost a lease: {error}")));
+        for (load, attacker) in report.loads.iter_mut().zip(attackers) {
+            *load = attacker.join().expect("an attacker does not panic")?;
+        }
+        report.require(report.loads[0].successes > 0, "no request of the limited user succeeded");
+        Ok(())
+    })
+}
+
+#[derive(Clone, Copy, Default)]
+struct Load {
+    batches: usize,
+    successes: usize,
+}
+
+struct Attacker<'a> {
+    sender: Sender,
+    members: &'a [Ports],
+    random: ChaCha8Rng,
+    load: Load,
+}
+
+impl<'a> Attacker<'a> {
+    fn run(caller: Caller, members: &'a [Ports], options: &CostlyOptions, is_over: &AtomicBool) -> io::Result<Load> {
+        let random = ChaCha8Rng::seed_from_u64(options.seed ^ caller as u64);
+        let mut attacker = Self { sender: Sender::new(caller, members[0])?, members, random, load: Load::default() };
+        let is_own = |case: &Case| case.caller == caller;
+        let (cases, worst): (Vec<Case>, _) = (Case::all().into_iter().filter(is_own).collect(), worst());
+        let size = (options.quota / UNIT_BYTES) as usize;
+        let mut stage = (caller == Caller::Limited).then(|| Stage::new(members[0], size)).transpose()?;
+        for (state, case) in
+            worst.iter().filter(|(_, case)| is_own(case)).cycle().take_while(|_| !is_over.load(Relaxed))
+        {
+            // Her limits may refuse a part of the state. She goes on with the rest.
+            if let Some(Err(error)) = stage.as_mut().map(|stage| stage.clear().and_then(|()| stage.build(state))) {
+                tracing::info!(state = state.name, %error, "incomplete state");
+            }
+            let scene = stage.as_ref().map_or(Scene::new(size), |stage| stage.scene.clone());
+            attacker.send(*case, &scene, COPIES[2], state.name);
+            for copies in COPIES {
+                let case = *cases.choose(&mut attacker.random).expect("every caller has cases");
+                attacker.send(case, &scene, copies, state.name);
+            }
+        }
+        Ok(attacker.load)
+    }
+
+    fn send(&mut self, case: Case, scene: &Scene, copies: usize, state: &str) {
+        let member = *self.members.choose(&mut self.random).expect("there are members");
+        let mut exchange = match self.sender.prepare(member, &case.request.encode(scene, case.shape), copies) {
+            Ok(exchange) => exchange,
+            Err(error) => {
+                tracing::info!(%case, %error, "not sent");
+                return pause(PATIENCE);
+            }
+        };
+        let deadline = now() + if case.request.effect == Effect::Waits { TICK.times(20) } else { PATIENCE };
+        while (exchange.turn() || !exchange.is_answered()) && now() < deadline {
+            pause(TICK);
+        }
+        tracing::info!(state, %case, copies, exchange.successes, exchange.refusal, "sent");
+        self.load = Load { batches: self.load.batches + 1, successes: self.load.successes + exchange.successes };
+    }
+}
+
+#[derive(Default)]
+struct Report {
+    /// Of the limited user, and of the stranger.
+    loads: [Load; 2],
+    /// Resident memory of each member. The cgroup's own peak says little, because the page cache fills it.
+    peak_mib: [u64; 3],
+    step_us: Option<u64>,
+    /// The slowest refresh of the other user's lease.
+    refresh: Span,
+    violations: Vec<String>,
+}
+
+impl Report {
+    fn require(&mut self, holds: bool, violation: &str) {
+        self.violations.extend((!holds).then(|| violation.to_owned()));
+    }
+
+    /// Reads the peaks of memory. Returns whether all members are alive.
+    fn observe(&mut self, cluster: &LocalCluster) -> bool {
+        cluster.members().iter().zip(&mut self.peak_mib).all(|(member, peak)| {
+            let bytes = member.pid().and_then(|pid| memory::peak(pid.as_raw_nonzero().get().cast_unsigned()));
+            bytes.inspect(|bytes| *peak = (bytes >> 20).max(*peak)).is_some()
+        })
+    }
+
+    fn finish(self, global: &Global) -> Result<Exit, CommandError> {
+        let Self { loads: [user, stranger], peak_mib, step_us, refresh, violations } = self;
+        let refresh_ms = refresh.0 / 1_000_000;
+        if global.output == Some(Format::Json) {
+            line(json!({
+                "user_batches": user.batches, "user_successes": user.successes, "stranger_batches": stranger.batches,
+                "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
+            }))?;
+        } else {
+            let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of processor time", us / 1000));
+            line(format!(
+                "batches: {} of the limited user, with {} successful answers; {} of the stranger\n\
+                 peak memory of the members: {peak_mib:?} MiB\n\
+                 longest step: {step}\n\
+                 slowest refresh of another user's lease: {refresh_ms} ms",
+                user.batches, user.successes, stranger.batches
+            ))?;
+        }
+        if violations.is_empty() {
+            Ok(Exit::Ok)
+        } else {
+            Err(CommandError::new(Exit::Unhealthy, violations.join("; ")))
+        }
+    }
+}
