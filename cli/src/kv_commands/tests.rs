@@ -248,7 +248,7 @@ fn paginated_list_prints_as_one_list() {
         expect![[r#"
             KEY  VALUE  CREATED  MODIFIED  VERSION
             a    1      2        2         1
-            b�   2      3        3         1
+            b\xff  2      3        3         1
         "#]],
     );
     check_list(
@@ -257,7 +257,7 @@ fn paginated_list_prints_as_one_list() {
         expect![[r#"
             KEY  CREATED  MODIFIED  VERSION
             a    2        2         1
-            b�   3        3         1
+            b\xff  3        3         1
         "#]],
     );
 }
