@@ -744,8 +744,8 @@ impl<S: Service> Node<S> {
                 return self.replica.schedule_start(Batch::start(self.unix_ns));
             }
             let log_time = self.machine.log_time();
-            self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
             self.replica.adopt_capacities(self.machine.capacities().clone());
+            self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
         }
         self.replica.set_state_bytes(self.machine.service().size());
     }

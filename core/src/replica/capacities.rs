@@ -11,7 +11,7 @@ use crate::{
 use alloc::{format, string::String};
 
 impl Replica {
-    /// Tells a leader whose window has just opened which capacities are in force.
+    /// Tells a leader whose window is about to open which capacities are in force.
     pub(crate) fn adopt_capacities(&mut self, capacities: Capacities) {
         self.role.leader_mut().capacities = capacities;
         self.update_capacities();
