@@ -402,7 +402,7 @@ impl Gateway {
 
     fn update_memory(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
+        let memory = connection.protocol().map_or(0, |it| it.buffered_bytes() + it.pipe().unsent_bytes());
         self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
     }
 
@@ -452,7 +452,10 @@ impl Gateway {
 
     /// Takes the bytes to send on a connection. If the output buffer was full, more may follow in the next turn.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
-        let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
+        let Some(open) = self.connections.get_mut(&connection) else { return Bytes::new() };
+        let output = open.protocol_mut().map_or(Bytes::new(), Protocol::take_output);
+        open.memory -= output.len();
+        self.connection_memory -= output.len();
         if self.reached_limits.record("output_bytes_max", output.len() >= self.limits.output_bytes_max) {
             self.active_connections.insert(connection);
         }

@@ -57,8 +57,13 @@ struct CurrentRequest {
     is_serving: bool,
 }
 
-/// Receives the requests of a connection from `hyper`. The second field is the maximum length of a body.
-struct Handler(Rc<RefCell<CurrentRequest>>, usize);
+/// Receives the requests of a connection from `hyper`.
+#[derive(Clone)]
+struct Handler {
+    current: Rc<RefCell<CurrentRequest>>,
+    pipe: Pipe,
+    body_max: usize,
+}
 
 impl Service<Request<Incoming>> for Handler {
     type Response = Response<ResponseBody>;
@@ -66,7 +71,7 @@ impl Service<Request<Incoming>> for Handler {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>>>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let (current, body_max) = (self.0.clone(), self.1);
+        let Self { current, pipe, body_max } = self.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
@@ -87,7 +92,7 @@ impl Service<Request<Incoming>> for Handler {
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
             let response = poll_fn(poll_response).await;
             current.borrow_mut().status = Some(response.status());
-            Ok(response.map(|()| ResponseBody(current)))
+            Ok(response.map(|()| ResponseBody(current, pipe)))
         })
     }
 }
@@ -116,13 +121,17 @@ async fn read_body(
 }
 
 /// The streamed body of a response.
-struct ResponseBody(Rc<RefCell<CurrentRequest>>);
+struct ResponseBody(Rc<RefCell<CurrentRequest>>, Pipe);
 
 impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        // Inside `hyper`, a part would not count as memory.
+        if self.1.is_full() {
+            return Poll::Pending;
+        }
         let mut current = self.0.borrow_mut();
         match current.exchange.parts.pop_front() {
             Some((part, length)) => {
@@ -191,7 +200,7 @@ impl Http1Connection {
             // `hyper` never shrinks its buffers. So make it read in small pieces, and keep it from copying responses.
             .max_buf_size(2 * HEAD_BYTES_MAX)
             .writev(true)
-            .serve_connection(pipe.clone(), Handler(current.clone(), body_max));
+            .serve_connection(pipe.clone(), Handler { current: current.clone(), pipe: pipe.clone(), body_max });
         Self {
             pipe,
             http,

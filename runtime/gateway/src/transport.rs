@@ -137,7 +137,7 @@ pub(crate) trait Protocol {
     /// connection preface is enough, because a gRPC channel may stay idle after it connects.
     fn is_identified(&self) -> bool;
 
-    /// Bytes held for this connection.
+    /// Bytes held for this connection, without [`Pipe::unsent_bytes`].
     fn buffered_bytes(&self) -> usize;
 
     /// The streams that can be aborted without closing the connection, each with its share of
@@ -215,6 +215,11 @@ impl Pipe {
     /// Received bytes that the library has not read yet.
     pub fn unread_bytes(&self) -> usize {
         self.0.borrow().input.len()
+    }
+
+    /// Bytes that the library has written, and the socket has not taken yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.0.borrow().output.len()
     }
 
     /// Marks the end of the input.

@@ -145,14 +145,15 @@ async fn long_unary<Q: Message + Default>(
     serve(&call, decode(call.request().await?)?).await
 }
 
-/// Like [`long_unary`], but checks the number of operations before decoding the transaction. An encoded operation can
+/// Like [`long_unary`], but reserves memory for the decoded transaction first. An encoded operation can
 /// be as short as two bytes, but takes over a hundred bytes once it is decoded.
 async fn transaction<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let request = call.request().await?;
-    transactions::check_encoded(&request)?;
+    let bytes = transactions::decoded_bytes(&request)?;
+    call.hold(bytes)?;
     serve(&call, decode(request)?).await
 }
 

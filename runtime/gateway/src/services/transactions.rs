@@ -24,24 +24,25 @@ use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Rela
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Maximum total number of compares and operations in a transaction, including its nested transactions.
-const PARTS_MAX: usize = 1 << 16;
-
-/// Refuses a transaction with more than [`PARTS_MAX`] compares and operations, before its protobuf message is decoded.
-pub(super) fn check_encoded(request: &[u8]) -> Result<(), Error> {
+/// An upper bound on the memory of a decoded transaction, without its keys and values. Refuses a transaction with more
+/// compares and operations than the store takes.
+pub(super) fn decoded_bytes(request: &[u8]) -> Result<usize, Error> {
     // The protobuf field numbers of `TxnRequest.compare` and `RequestOp.request_txn`.
     const COMPARE: u32 = 1;
     const NESTED: u32 = 4;
-    // Each part takes at least two bytes, so a short request needs no scan.
-    let (mut transactions, mut parts) = (Vec::from_iter((request.len() > 2 * PARTS_MAX).then_some(request)), 0);
+    let (mut transactions, mut parts, mut capacity) = (vec![request], 0, 0);
     while let Some(transaction) = transactions.pop() {
-        for (tag, part) in length_delimited_fields(transaction) {
+        for (position, (tag, part)) in length_delimited_fields(transaction).enumerate() {
             let nested = length_delimited_fields(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
-            transactions.extend(nested.map(|(_, transaction)| transaction));
-            parts += 1;
+            transactions.extend(nested.map(|(_, transaction)| transaction).take(OPERATIONS_MAX + 1));
+            // Each of the three lists begins with room for four items, and grows by doubling.
+            (parts, capacity) = (parts + 1, capacity + if position < 3 { 4 } else { 2 });
+            if transactions.len().max(parts) > OPERATIONS_MAX {
+                return Err(error::TOO_MANY_OPERATIONS);
+            }
         }
     }
-    if parts > PARTS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(()) }
+    Ok(capacity * size_of::<RequestOp>().max(size_of::<Compare>()))
 }
 
 /// The length-delimited fields of a message with their tags, up to the first malformed field.

@@ -473,7 +473,8 @@ fn cancel_reason(denial: &Error) -> String {
 
 /// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.
 async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], wants_fragments: bool) {
-    let (mut events, mut size) = (Vec::new(), 0);
+    let (mut events, mut size, held_bytes) = (Vec::new(), 0, payloads.iter().map(Bytes::len).sum());
+    call.charge_memory(held_bytes);
     for payload in payloads {
         let mut encoded = call.encoded_events(payload, encode_events);
         let mut end = if wants_fragments { 0 } else { encoded.len() };
@@ -493,6 +494,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
     if !events.is_empty() {
         call.send_with(base, events).await;
     }
+    call.release_memory(held_bytes);
 }
 
 /// Converts the store's events in `payload` to an encoded `WatchResponse` in which only the field `events` is set.

@@ -35,6 +35,8 @@ use std::collections::BTreeMap;
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
 const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
+/// For requests up to this size, the limit on their number is enough.
+const UNCOUNTED_BYTES_MAX: usize = 512;
 /// The index of the session for urgent requests.
 const URGENT_SESSION: usize = 0;
 
@@ -122,8 +124,10 @@ impl Sessions {
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
         let (tenant, bytes) = (request.caller.borrowed().tenant(), request.payload.len());
-        if bytes > SMALL_REQUEST_BYTES {
-            if !self.large_bytes.has_room(tenant, self.limits.request_memory_max) {
+        if bytes > UNCOUNTED_BYTES_MAX {
+            // Small requests still pass when large ones have reached the limit.
+            let extra = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
+            if !self.large_bytes.has_room(tenant, self.limits.request_memory_max + extra) {
                 let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
                 return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
             }

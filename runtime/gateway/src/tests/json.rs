@@ -237,3 +237,15 @@ fn complex_bodies_are_bounded_in_size_and_rate() {
     client.world.wait(Span::secs(1));
     assert_eq!(client.take().0, 200);
 }
+
+#[test]
+fn a_response_counts_as_memory_until_the_socket_takes_it() {
+    let mut client = JsonClient::new();
+    client.world.put("a", &"v".repeat(900_000));
+    let request = "POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+    client.world.gateway.receive(CONNECTION, request.as_bytes());
+    client.world.run();
+    assert!(client.world.gateway.memory() > 1_200_000);
+    client.read();
+    assert_eq!(client.world.gateway.memory(), 0);
+}

@@ -204,3 +204,15 @@ fn the_parts_of_a_transaction_are_counted_before_it_is_decoded() {
     assert_eq!(call.next::<TxnResponse>(&mut world), None);
     assert!(call.failure().unwrap().1.contains("too many operations"));
 }
+
+#[test]
+fn a_waiting_transaction_counts_with_its_decoded_size() {
+    let nest = |success| RequestOp { request: Some(Request::RequestTxn(TxnRequest { success, ..Default::default() })) };
+    let transaction = TxnRequest { success: vec![nest(vec![nest(vec![]); 20]); 20], ..Default::default() };
+    let mut world = World::new();
+    world.stalled_requests = Some(Vec::new());
+    let mut call = world.open("/etcdserverpb.KV/Txn", &[]);
+    call.send(&transaction);
+    world.run();
+    assert!(world.gateway.memory() > 420 * size_of::<RequestOp>());
+}
