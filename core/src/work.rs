@@ -5,6 +5,7 @@
 //! - **A request.** At its limit, a read ends its page, and a write is refused whole.
 //! - **A batch.** Once a tenant has run up debts, its further requests in the batch are refused as overload.
 //! - **A step.** Batches, reads and watches beyond [`work_per_step`](crate::Limits::work_per_step) wait for the next.
+//!   The gateway limits its own turns, at the same prices.
 //!
 //! The first two decide the results of writes. So the prices are part of the replicated behaviour, and what a write is
 //! charged must depend only on the replicated state, never on a cache or on the shape of a tree.
@@ -57,7 +58,7 @@ pub const fn unpaid(request: &[u8], work: Work) -> Work {
 
 /// The bytes that a [fair queue](crate::fair) charges for `work`.
 #[inline]
-pub(crate) const fn as_bytes(work: Work) -> usize {
+pub const fn as_bytes(work: Work) -> usize {
     (work / SENT_BYTE) as usize
 }
 

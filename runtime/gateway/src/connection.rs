@@ -45,6 +45,8 @@ pub(crate) struct Connection {
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,
+    /// Whether the connection is queued for [`Protocol::convert`].
+    pub waits_for_conversion: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
     allowed_hosts: Rc<AllowedHosts>,
@@ -66,6 +68,7 @@ impl Connection {
             checks: BTreeSet::new(),
             is_confidential: false,
             memory: 0,
+            waits_for_conversion: false,
             opened_at: None,
             allowed_hosts,
             output_bytes_max: limits.output_bytes_max,

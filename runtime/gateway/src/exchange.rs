@@ -18,7 +18,7 @@ use http::{
     HeaderValue, Request, Response, StatusCode,
     header::{ALLOW, CONTENT_TYPE, WWW_AUTHENTICATE},
 };
-use iosdb_core::service::Access;
+use iosdb_core::{service::Access, work::Work};
 use serde_json::json;
 use std::collections::VecDeque;
 
@@ -94,8 +94,13 @@ pub(crate) struct Exchange {
     /// The length of the body, if it is known in advance. It is `None` for a streaming reply, so that each line of
     /// JSON is sent as its own HTTP chunk.
     pub length: Option<usize>,
-    /// The method being called, and the buffered reply if the method is unary.
-    call: Option<(&'static Method, Bytes)>,
+    /// The method being called, until its response is complete.
+    method: Option<&'static Method>,
+    /// Parts of the reply that wait for [`Exchange::render`].
+    unrendered: VecDeque<ReplyPart>,
+    pub unrendered_bytes: usize,
+    /// The result of the call, while parts wait.
+    result: Option<Result<(), Error>>,
     /// The JSON encoder for a reply message that arrives in parts.
     encoder: Encoder,
     /// JSON that is not in `parts` yet, and the length of its protobuf form.
@@ -116,7 +121,7 @@ impl Exchange {
         };
         match decode(method, &request, allowed_hosts) {
             Ok((method, messages)) => {
-                self.call = Some((method, Bytes::new()));
+                self.method = Some(method);
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
                 let needs_leader =
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
@@ -134,12 +139,12 @@ impl Exchange {
 
     /// Whether the request is a call that has not ended.
     pub fn has_call(&self) -> bool {
-        self.call.is_some()
+        self.method.is_some() && self.result.is_none()
     }
 
     /// Bytes of the response that wait for the transport.
     pub fn buffered_bytes(&self) -> usize {
-        self.parts.iter().map(|(part, _)| part.len()).sum()
+        self.unrendered_bytes + self.pending_json.0.len() + self.parts.iter().map(|(part, _)| part.len()).sum::<usize>()
     }
 
     /// Refuses a request whose body is longer than `max`.
@@ -175,50 +180,90 @@ impl Exchange {
         }
     }
 
-    /// Adds the next part of the call's reply to the response.
+    /// Adds the next part of the call's reply to the response. A short part is rendered at once, so that it does not
+    /// wait for the long replies of others.
     pub fn send(&mut self, part: ReplyPart) {
-        let Some((method, reply)) = &mut self.call else { return };
-        if let (ReplyPart::Whole(message), false) = (&part, method.is_server_streaming) {
-            return *reply = message.clone();
+        if !self.has_call() {
+            return;
         }
-        let (text, length) = &mut self.pending_json;
-        *length += part.len();
+        self.unrendered_bytes += part.len();
+        self.unrendered.push_back(part);
+        if self.unrendered_bytes <= json::PIECE_BYTES_MAX {
+            self.render(Work::MAX);
+        }
+    }
+
+    /// Ends the response with the result of the call, after the parts that are queued.
+    pub fn finish(&mut self, result: Result<(), Error>) {
+        self.result = Some(result);
+        self.render(0);
+    }
+
+    pub fn needs_rendering(&self) -> bool {
+        !self.unrendered.is_empty()
+    }
+
+    /// Turns queued parts into JSON, until `budget` is used up. Returns the work.
+    pub fn render(&mut self, budget: Work) -> Work {
+        let (Some(method), mut work) = (self.method, 0) else { return 0 };
+        while let Some(part) = self.unrendered.pop_front_if(|_| work < budget) {
+            work += self.render_part(method, part, budget - work);
+        }
+        if let Some(result) = self.result.take_if(|_| self.unrendered.is_empty()) {
+            self.method = None;
+            self.end(method, result);
+        }
+        work
+    }
+
+    fn render_part(&mut self, method: &Method, part: ReplyPart, budget: Work) -> Work {
+        if method.is_server_streaming || matches!(part, ReplyPart::First(..)) {
+            self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
+        }
+        let ((text, rendered_bytes), length) = (&mut self.pending_json, part.len());
         if method.is_server_streaming && text.is_empty() {
             text.extend(b"{\"result\":");
         }
-        match part {
-            ReplyPart::Whole(message) => method.encode(message, text),
-            ReplyPart::First(part, total) => {
-                self.encoder = method.begin(total, text);
-                self.encoder.encode(part, text);
+        let (mut rest, total) = match part {
+            ReplyPart::Whole(message) if length <= json::PIECE_BYTES_MAX => {
+                method.encode(message, text);
+                (Bytes::new(), None)
             }
-            ReplyPart::Next(part) => self.encoder.encode(part, text),
+            ReplyPart::Whole(message) => (message, Some(length)),
+            ReplyPart::First(part, total) => (part, Some(total)),
+            ReplyPart::Next(part) => (part, None),
+        };
+        if let Some(total) = total {
+            self.encoder = method.begin(total, text);
+        }
+        let work = self.encoder.encode(&mut rest, text, budget).max(json::rendering(length - rest.len()));
+        *rendered_bytes += length - rest.len();
+        self.unrendered_bytes -= length - rest.len();
+        if !rest.is_empty() {
+            self.unrendered.push_front(ReplyPart::Next(rest));
         }
         if method.is_server_streaming {
             // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
             if !self.encoder.is_complete() {
-                return;
+                return work;
             }
             text.extend(b"}\n");
         }
-        let (text, length) = std::mem::take(&mut self.pending_json);
-        self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
-        self.parts.push_back((text.into(), length));
+        if self.has_queued_head {
+            let (text, length) = std::mem::take(&mut self.pending_json);
+            self.parts.push_back((text.into(), length));
+        }
+        work
     }
 
-    /// Ends the response with the result of the call.
-    pub fn finish(&mut self, result: Result<(), Error>) {
-        let Some((method, reply)) = self.call.take() else { return };
+    fn end(&mut self, method: &Method, result: Result<(), Error>) {
+        let (text, _) = std::mem::take(&mut self.pending_json);
         match result {
             Ok(()) if method.is_server_streaming || self.has_queued_head => {
                 self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
                 self.is_complete = true;
             }
-            Ok(()) => {
-                let mut text = Vec::new();
-                method.encode(reply, &mut text);
-                self.respond(response(StatusCode::OK, text));
-            }
+            Ok(()) => self.respond(response(StatusCode::OK, text)),
             Err(error) if method.is_server_streaming => {
                 self.respond(response(error.code.http_status(), error_line(&error)))
             }

@@ -27,16 +27,14 @@ use http::{HeaderValue, Request, Response};
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Time,
     client::{ExecutionMode, Outcome},
+    fair::{FairQueue, Tenant},
     message::ClientResponse,
+    work::{self, Work},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
-
-/// Maximum bytes that one [`Gateway::turn`] decompresses. The driver's limit on bytes read does not bound this work,
-/// because gzip data can expand a thousandfold.
-const DECOMPRESSED_BYTES_PER_TURN: usize = 4 << 20;
 
 /// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
 #[derive(Debug)]
@@ -87,10 +85,8 @@ pub struct Gateway {
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
     connections_with_output: BTreeSet<ConnectionId>,
-    /// Connections with received messages that are still compressed.
-    connections_to_decompress: BTreeSet<ConnectionId>,
-    /// The round-robin position in `connections_to_decompress`.
-    decompress_cursor: ConnectionId,
+    /// Connections with messages that wait for [`Protocol::convert`].
+    connections_to_convert: FairQueue<(Tenant, ConnectionId)>,
     /// The sum of [`Connection::memory`].
     connection_memory: usize,
     closed_connections: Vec<(ConnectionId, String)>,
@@ -122,8 +118,7 @@ impl Gateway {
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
             connections_with_output: BTreeSet::new(),
-            connections_to_decompress: BTreeSet::new(),
-            decompress_cursor: ConnectionId(0),
+            connections_to_convert: FairQueue::default(),
             connection_memory: 0,
             closed_connections: Vec::new(),
             calls: Calls::new(scheme, limits, reached_limits, seed),
@@ -577,7 +572,7 @@ impl Gateway {
     /// Whether [`Gateway::turn`] has pending work.
     pub fn is_active(&self) -> bool {
         !self.active_connections.is_empty()
-            || !self.connections_to_decompress.is_empty()
+            || !self.connections_to_convert.is_empty()
             || self.calls.is_ready()
             || !self.logins.is_empty()
     }
@@ -603,7 +598,7 @@ impl Gateway {
         self.calls.node_closed(now, connection);
     }
 
-    /// Makes all possible progress on all connections and calls.
+    /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
     pub fn turn(&mut self, now: Time, member: MemberStatus) {
         self.calls.update(now, member);
         self.turn_while_starting(now);
@@ -613,10 +608,10 @@ impl Gateway {
     /// starting. During that time, calls are refused, and HTTP/2 connections are closed.
     pub fn turn_while_starting(&mut self, now: Time) {
         self.call_counts.now = now;
-        let mut budget = DECOMPRESSED_BYTES_PER_TURN;
+        let [mut for_conversions, mut for_calls] = [self.limits.work_per_turn as Work; 2];
         loop {
-            self.decompress(&mut budget);
-            self.calls.run();
+            self.convert(&mut for_conversions);
+            self.calls.run(&mut for_calls);
             self.deliver_outputs();
             let active_connections = std::mem::take(&mut self.active_connections);
             if active_connections.is_empty() {
@@ -624,27 +619,38 @@ impl Gateway {
             }
             for connection in active_connections {
                 self.advance(now, connection);
+                let work = self.protocol(connection).map_or(0, Protocol::polling_work);
+                [for_conversions, for_calls] = [for_conversions, for_calls].map(|budget| budget.saturating_sub(work));
             }
+        }
+        self.reached_limits.record("work_per_turn", for_conversions.min(for_calls) == 0);
+    }
+
+    /// Converts messages until `budget` is used up. Tenants take turns.
+    fn convert(&mut self, budget: &mut Work) {
+        let slice = self.limits.work_per_turn.div_ceil(8) as Work;
+        while let Some((tenant, id)) = self.connections_to_convert.pop_front_if(|_| *budget > 0) {
+            let Some(open) = self.connections.get_mut(&id) else { continue };
+            open.waits_for_conversion = false;
+            let Some(protocol) = open.protocol_mut() else { continue };
+            let mut events = Vec::new();
+            let work = protocol.convert(slice, &mut events) + protocol.polling_work();
+            events.into_iter().for_each(|event| self.handle(id, event));
+            self.active_connections.insert(id);
+            self.queue_conversion(id);
+            self.connections_to_convert.charge(tenant, work::as_bytes(work));
+            *budget = budget.saturating_sub(work);
         }
     }
 
-    /// Decompresses and delivers messages, round-robin over the connections, until `budget` bytes are used up.
-    fn decompress(&mut self, budget: &mut usize) {
-        while *budget > 0
-            && let Some(id) = self
-                .connections_to_decompress
-                .range(self.decompress_cursor..)
-                .chain(&self.connections_to_decompress)
-                .next()
-                .copied()
+    fn queue_conversion(&mut self, id: ConnectionId) {
+        if let Some(open) = self.connections.get_mut(&id)
+            && !open.waits_for_conversion
+            && open.protocol().is_some_and(Protocol::needs_conversion)
         {
-            self.connections_to_decompress.remove(&id);
-            self.decompress_cursor = ConnectionId(id.0 + 1);
-            let Some(protocol) = self.protocol_mut(id) else { continue };
-            let mut events = Vec::new();
-            protocol.decompress(budget, &mut events);
-            events.into_iter().for_each(|event| self.handle(id, event));
-            self.active_connections.insert(id);
+            open.waits_for_conversion = true;
+            let tenant = open.last_login.as_ref().unwrap_or(&open.caller).borrowed().tenant();
+            self.connections_to_convert.push_back(tenant, 1, (tenant, id));
         }
     }
 
@@ -680,8 +686,8 @@ impl Gateway {
         } else {
             connection.advance(now, &mut events)
         };
-        if result.is_ok() && connection.protocol().is_some_and(Protocol::needs_decompression) {
-            self.connections_to_decompress.insert(id);
+        if result.is_ok() {
+            self.queue_conversion(id);
         }
         self.update_memory(id);
         self.connections_with_output.insert(id);

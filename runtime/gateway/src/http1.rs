@@ -21,7 +21,7 @@ use hyper::{
     server::conn::http1,
     service::Service,
 };
-use iosdb_core::Time;
+use iosdb_core::{Time, work::Work};
 use std::{
     cell::{RefCell, RefMut},
     convert::Infallible,
@@ -291,6 +291,14 @@ impl Protocol for Http1Connection {
         if current.number == stream {
             current.body.refuse(response);
         }
+    }
+
+    fn needs_conversion(&self) -> bool {
+        self.current.borrow().exchange.needs_rendering()
+    }
+
+    fn convert(&mut self, budget: Work, _: &mut Vec<Event>) -> Work {
+        self.current.borrow_mut().exchange.render(budget)
     }
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {

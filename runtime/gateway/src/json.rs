@@ -11,6 +11,7 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 use http::Uri;
+use iosdb_core::work::{self, Work};
 use prost::{
     Message,
     encoding::{WireType, decode_key, decode_varint},
@@ -26,6 +27,11 @@ use std::{collections::BTreeMap, sync::LazyLock};
 const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
+
+/// The work of decoding or rendering one field.
+pub(crate) const FIELD_WORK: Work = 1000;
+/// A message of up to this many bytes is rendered in one piece. It may consist of fields of a few bytes.
+pub(crate) const PIECE_BYTES_MAX: usize = 512;
 
 /// Estimates the number of objects and fields in a JSON body. Each such element costs far more to decode than its few
 /// bytes suggest.
@@ -123,6 +129,11 @@ fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
         .expect("writing to a vector cannot fail");
 }
 
+/// The work of rendering one piece. A long piece is a single key or value.
+pub(crate) fn rendering(bytes: usize) -> Work {
+    FIELD_WORK * (2 + bytes.min(PIECE_BYTES_MAX) as Work / 32) + 3 * work::copying(bytes)
+}
+
 /// Translates a message to JSON [part by part](crate::transport::ReplyPart).
 #[derive(Default)]
 pub(crate) struct Encoder {
@@ -141,8 +152,9 @@ impl Encoder {
         self.open.is_empty()
     }
 
-    pub fn encode(&mut self, mut part: Bytes, text: &mut Vec<u8>) {
-        let mut object = Vec::new();
+    /// Consumes `part`, as far as `budget` allows. Returns the work.
+    pub fn encode(&mut self, part: &mut Bytes, text: &mut Vec<u8>, budget: Work) -> Work {
+        let (mut object, mut work) = (Vec::new(), 0);
         while let Some(message) = self.open.last_mut() {
             if message.bytes_left == 0 {
                 message.end_field(text);
@@ -150,8 +162,8 @@ impl Encoder {
                 self.open.pop();
                 continue;
             }
-            if part.is_empty() {
-                return;
+            if part.is_empty() || work >= budget {
+                break;
             }
             // etcd's messages have no fixed-width fields, so a varint follows every field key.
             let mut rest = &part[..];
@@ -161,7 +173,7 @@ impl Encoder {
             let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(VALID_REPLY));
             message.bytes_left -= prefix + length;
             message.begin_value(&field, text);
-            if prefix + length > part.len() {
+            if prefix + length > part.len() || length > PIECE_BYTES_MAX && field.kind().as_message().is_some() {
                 part.advance(prefix);
                 text.push(b'{');
                 let descriptor = field.kind().as_message().expect("only a message is split").clone();
@@ -169,11 +181,13 @@ impl Encoder {
             } else {
                 // Encode an object with only this field, and then extract the value from it.
                 object.clear();
+                work += rendering(length);
                 encode(&message.descriptor, part.split_to(prefix + length), &mut object);
                 let brackets = usize::from(field.is_list());
                 text.extend(&object["{\"\":".len() + field.name().len() + brackets..object.len() - brackets - 1]);
             }
         }
+        work
     }
 }
 
@@ -217,8 +231,11 @@ mod tests {
         for end in [2, 4, 6, 13, 20, 22] {
             let mut text = Vec::new();
             let mut encoder = method.begin(message.len(), &mut text);
-            encoder.encode(message.slice(..end), &mut text);
-            encoder.encode(message.slice(end..), &mut text);
+            for mut part in [message.slice(..end), message.slice(end..)] {
+                while !part.is_empty() {
+                    encoder.encode(&mut part, &mut text, 1);
+                }
+            }
             assert_eq!(str::from_utf8(&text), str::from_utf8(&whole), "{end}");
         }
     }

@@ -53,6 +53,9 @@ pub struct Limits {
     pub refresh_batch_max: usize,
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
+    /// The [work](iosdb_core::work) of one turn for calls, and again for gzip and JSON. The last item may exceed
+    /// the limit.
+    pub work_per_turn: usize,
 }
 
 impl Default for Limits {
@@ -73,6 +76,7 @@ impl Default for Limits {
             sessions_max: 1024,
             refresh_batch_max: 10_000,
             ended_watches_max: 1024,
+            work_per_turn: 8 << 20,
         }
     }
 }

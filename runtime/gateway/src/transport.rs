@@ -8,7 +8,10 @@ use crate::{error::Error, refusals::Limit, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use iosdb_core::{Span, Time};
+use iosdb_core::{
+    Span, Time,
+    work::{self, Work},
+};
 use std::{
     cell::RefCell,
     io,
@@ -170,18 +173,21 @@ pub(crate) trait Protocol {
     /// being served.
     fn refuse_body(&mut self, stream: u32, response: Response<Bytes>);
 
-    /// Whether compressed messages wait for [`Protocol::decompress`].
-    fn needs_decompression(&self) -> bool {
-        false
-    }
+    /// Whether messages wait for [`Protocol::convert`].
+    fn needs_conversion(&self) -> bool;
 
     /// Suspends or resumes the decompression of a call's messages. Returns whether one can be decompressed now.
     fn allow_decompression(&mut self, _stream: u32, _is_allowed: bool) -> bool {
         false
     }
 
-    /// Decompresses waiting messages and delivers them as events, until `budget`, in bytes, is used up.
-    fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
+    /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work.
+    fn convert(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
+
+    /// The work of a [`Protocol::advance`] that finds nothing to do.
+    fn polling_work(&self) -> Work {
+        work::SEARCH
+    }
 
     /// Makes all possible progress without blocking.
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason>;

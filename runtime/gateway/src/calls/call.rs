@@ -1,5 +1,5 @@
 //! What a service method can use while it serves a call: the clock, the member's status, and messages to and from the
-//! client. Memory and decoding time are shared fairly among *tenants*. A tenant is a user, or the IP address of a
+//! client. Memory and work are shared fairly among *tenants*. A tenant is a user, or the IP address of a
 //! caller without a user.
 
 use super::{
@@ -19,7 +19,10 @@ use crate::{
     version::Version,
 };
 use bytes::Bytes;
-use iosdb_core::{Caller, Revision, Span, Time};
+use iosdb_core::{
+    Caller, Revision, Span, Time,
+    work::{self, Work},
+};
 use prost::Message;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
@@ -31,12 +34,17 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 /// Maximum number of [elements](json::count_elements) in one JSON body.
-const JSON_ELEMENTS_MAX: usize = 1 << 17;
-/// The decoding time that a tenant is charged for each JSON element. It is several times the real cost. Each tenant has
-/// a token bucket of decoding time, which refills in real time.
-const JSON_ELEMENT_COST: Span = Span::nanos(4000);
-/// The capacity of that token bucket. A tenant's calls wait while the tenant has overdrawn its bucket.
-const JSON_BURST: Span = Span::millis(20);
+const JSON_ELEMENTS_MAX: usize = 1 << 15;
+/// A call yields after `work_per_turn` divided by this number.
+const SLICE_DIVISOR: usize = 64;
+
+/// The work of one message besides its bytes: allocations, queues and frames.
+pub(super) const MESSAGE_WORK: Work = 4 * work::RESPONSE;
+
+/// The work of decoding a message, and encoding it in another form.
+pub(crate) const fn translating(bytes: usize) -> Work {
+    MESSAGE_WORK + 4 * work::copying(bytes)
+}
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
@@ -89,6 +97,24 @@ impl Call {
         self.header(self.with_member(|member| member.status.revision))
     }
 
+    // ---- Work.
+
+    /// Charges the work that the call is about to do. Yields first if the call has used up its slice of the turn.
+    pub async fn spend(&self, work: Work) {
+        poll_fn(|_| self.poll_spend(work)).await;
+    }
+
+    pub(super) fn poll_spend(&self, work: Work) -> Poll<()> {
+        let Shared { slice, limits, .. } = &mut *self.shared.borrow_mut();
+        if !std::mem::take(&mut slice.is_resumed) && slice.work + work > (limits.work_per_turn / SLICE_DIVISOR) as Work
+        {
+            slice.has_yielded = true;
+            return Poll::Pending;
+        }
+        slice.work += work;
+        Poll::Ready(())
+    }
+
     // ---- Receiving.
 
     /// Waits for the client's next message. Returns `None` after the last one.
@@ -109,23 +135,14 @@ impl Call {
         Ok(request)
     }
 
-    /// Replaces the JSON body in the inbox with the messages that the body contains. The call waits first if its tenant
-    /// has used up its decoding time, so that one tenant cannot take all of the gateway's time.
+    /// Replaces the JSON body in the inbox with the messages that the body contains.
     pub async fn decode_json(&self, method: &json::Method) -> Result<(), Error> {
         let (body, _end) = (self.request().await?, self.message().await);
         let elements = json::count_elements(&body);
         if elements > JSON_ELEMENTS_MAX {
             return Err(error::REQUEST_TOO_LARGE);
         }
-        let (tenant, cost) = (self.inbox.borrow().tenant, JSON_ELEMENT_COST.times(elements as u64));
-        let take = |now| self.shared.borrow_mut().decoding.take(now, tenant, cost, JSON_BURST);
-        let deadline = self.now() + super::REQUEST_TIMEOUT;
-        while let Err(wait) = take(self.now()) {
-            if self.now() >= deadline {
-                return Err(error::TOO_MANY_REQUESTS.at(Limit::Overload));
-            }
-            self.sleep(wait + JSON_BURST).await;
-        }
+        self.spend(elements as Work * json::FIELD_WORK).await;
         let messages = method.decode(&body)?.into_iter().map(CallEvent::Message);
         messages.chain([CallEvent::EndOfMessages]).for_each(|event| self.inbox.borrow_mut().push(event));
         self.release_hold(body.len());
@@ -177,8 +194,9 @@ impl Call {
     /// The next event, or [`CallEvent::Timeout`] at `deadline`.
     pub async fn next_event(&self, deadline: Option<Time>) -> CallEvent {
         poll_fn(|_| {
-            if let Some(event) = self.inbox.borrow_mut().pop() {
-                return Poll::Ready(event);
+            let inbox = &mut *self.inbox.borrow_mut();
+            if let Some(bytes) = inbox.next_size() {
+                return self.poll_spend(translating(bytes)).map(|()| inbox.pop().expect("an event has a size"));
             }
             if deadline.is_some_and(|deadline| self.is_due(deadline)) {
                 return Poll::Ready(CallEvent::Timeout);
@@ -235,7 +253,9 @@ impl Call {
     /// Sends a part of a message, ignoring backpressure.
     pub fn reply_part(&self, part: ReplyPart) {
         self.inbox.borrow_mut().unread_bytes += part.len();
-        self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, part));
+        let shared = &mut *self.shared.borrow_mut();
+        shared.slice.work += MESSAGE_WORK + work::copying(part.len());
+        shared.outputs.push(CallOutput::Message(self.id, part));
     }
 
     /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.

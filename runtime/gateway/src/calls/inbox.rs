@@ -57,6 +57,16 @@ pub(super) enum Completion {
     Password(Result<Option<String>, Error>),
 }
 
+impl Completion {
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Store(Outcome::Done { reply, .. }) => reply.len(),
+            Self::Node(response) => response.payload_len(),
+            _ => 0,
+        }
+    }
+}
+
 /// Bytes buffered by one call. They count toward the total of all calls until the call is dropped.
 #[derive(Default)]
 pub(super) struct Memory {
@@ -132,6 +142,10 @@ impl Inbox {
             _ => {}
         }
         self.events.push_back(event);
+    }
+
+    pub fn next_size(&self) -> Option<usize> {
+        self.events.front().map(CallEvent::size)
     }
 
     pub fn pop(&mut self) -> Option<CallEvent> {

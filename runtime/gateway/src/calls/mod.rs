@@ -7,7 +7,8 @@
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
 //! queued messages, and the call's watches are paused at the node while too many events are queued. The
-//! [`crate::Gateway`] limits the memory of all calls together.
+//! [`crate::Gateway`] limits the memory of all calls together. A call [pays](Call::spend) for its work, and yields
+//! when its slice is used up. Tenants take turns, and what does not fit into one turn waits for the next.
 
 mod call;
 mod identity;
@@ -16,7 +17,7 @@ mod long_replies;
 mod requests;
 mod state;
 
-pub(crate) use call::Call;
+pub(crate) use call::{Call, translating};
 pub(crate) use identity::{Need, auth_reply, credentials_of};
 pub(crate) use inbox::CallEvent;
 pub(crate) use long_replies::LongReply;
@@ -34,17 +35,20 @@ use crate::{
     status::MemberStatus,
     version::Version,
 };
+use call::MESSAGE_WORK;
 use inbox::{Completion, Inbox};
 use iosdb_core::{
     Caller, ConnectionId, Input, Span, Time,
     client::{ExecutionMode, Outcome, WhyNotDone},
+    fair::FairQueue,
     message::{ClientResponse, ReadMode, Refusal, RequestKey},
+    work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
-use state::{LEADER_CHECK_INTERVAL, Recipient, Shared};
+use state::{LEADER_CHECK_INTERVAL, Recipient, Shared, Slice};
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, Waker},
@@ -60,13 +64,16 @@ struct Task {
     inbox: Rc<RefCell<Inbox>>,
     /// Whether the client has asked, with the header `hasleader`, that the call fail if the member has no leader.
     needs_leader: bool,
+    /// Whether the call is in [`Calls::ready`].
+    is_ready: bool,
+    has_yielded: bool,
 }
 
 /// All calls that are being served.
 pub(crate) struct Calls {
     shared: Rc<RefCell<Shared>>,
     tasks: BTreeMap<CallId, Task>,
-    ready: VecDeque<CallId>,
+    ready: FairQueue<CallId>,
     last_call: CallId,
     /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
@@ -81,7 +88,7 @@ impl Calls {
         Self {
             shared: Rc::new(RefCell::new(Shared::new(scheme, limits, reached_limits, seed))),
             tasks: BTreeMap::new(),
-            ready: VecDeque::new(),
+            ready: FairQueue::default(),
             last_call: CallId::default(),
             memory: Rc::default(),
             leader_required_count: 0,
@@ -171,11 +178,9 @@ impl Calls {
         if shared.passwords.deadline.is_some_and(|at| at <= now) {
             shared.passwords.advance(now);
         }
-        while let Some((_, call)) = shared.timers.first().copied().filter(|(time, _)| *time <= now) {
-            shared.timers.pop_first();
-            self.ready.push_back(call);
-        }
+        let due: Vec<_> = shared.timers.extract_if(..=(now, self.last_call), |_| true).collect();
         drop(shared);
+        due.into_iter().for_each(|(_, call)| self.wake(call));
         if has_leader {
             self.leaderless_since = None;
         } else if now.since(*self.leaderless_since.get_or_insert(now)) >= NO_LEADER_TIMEOUT {
@@ -197,33 +202,49 @@ impl Calls {
             .min()
     }
 
-    /// Polls calls until none is ready.
-    pub fn run(&mut self) {
+    /// Polls calls until none is ready, or `budget` is used up.
+    pub fn run(&mut self, budget: &mut Work) {
         let context = &mut Context::from_waker(Waker::noop());
-        while let Some(call) = self.next_ready() {
+        self.deliver_completions();
+        while let Some(call) = self.ready.pop_front_if(|_| *budget > 0) {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
-            if let Poll::Ready(result) = task.future.as_mut().poll(context) {
+            self.shared.borrow_mut().slice = Slice { is_resumed: task.has_yielded, ..Slice::default() };
+            let polled = task.future.as_mut().poll(context);
+            let (Slice { work, has_yielded, .. }, tenant) = (self.shared.borrow().slice, task.inbox.borrow().tenant);
+            (task.is_ready, task.has_yielded) = (false, has_yielded);
+            if let Poll::Ready(result) = polled {
                 self.end(call, result);
             } else if let shared = &mut *self.shared.borrow_mut()
                 && let Some(open) = task.inbox.borrow_mut().update_watch_flow(shared.limits.unread_bytes_max)
             {
                 shared.sessions.notify(Input::FlowControl { connection: watch_connection(call), open });
             }
+            if has_yielded {
+                self.wake(call);
+            }
+            self.deliver_completions();
+            self.ready.charge(tenant, work::as_bytes(work));
+            *budget = budget.saturating_sub(MESSAGE_WORK + work);
         }
     }
 
-    fn next_ready(&mut self) -> Option<CallId> {
-        while self.ready.is_empty() {
-            let password_result = self.shared.borrow_mut().passwords.done.pop_front();
-            if let Some((request, result)) = password_result {
-                self.complete(request, Completion::Password(result));
-                continue;
-            }
-            let now = self.shared.borrow().now;
-            let (request, outcome) = self.shared.borrow_mut().sessions.next_outcome(now)?;
-            self.complete(request, Completion::Store(outcome));
+    fn wake(&mut self, call: CallId) {
+        if let Some(task) = self.tasks.get_mut(&call).filter(|task| !task.is_ready) {
+            task.is_ready = true;
+            self.ready.push_back(task.inbox.borrow().tenant, work::as_bytes(MESSAGE_WORK), call);
         }
-        self.ready.pop_front()
+    }
+
+    fn deliver_completions(&mut self) {
+        while let Some((request, completion)) = self.next_completion() {
+            self.complete(request, completion);
+        }
+    }
+
+    fn next_completion(&self) -> Option<(RequestId, Completion)> {
+        let shared = &mut *self.shared.borrow_mut();
+        let password = shared.passwords.done.pop_front().map(|(id, result)| (id, Completion::Password(result)));
+        password.or_else(|| shared.sessions.next_outcome(shared.now).map(|(id, it)| (id, Completion::Store(it))))
     }
 
     pub fn take_outputs(&mut self) -> Vec<CallOutput> {
@@ -245,9 +266,9 @@ impl Calls {
         self.shared.borrow_mut().calls.add(inbox.tenant, 1);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
         let future = serve(Call { id, caller, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
-        self.tasks.insert(id, Task { future, inbox, needs_leader });
+        self.tasks.insert(id, Task { future, inbox, needs_leader, is_ready: false, has_yielded: false });
         self.leader_required_count += usize::from(needs_leader);
-        self.ready.push_back(id);
+        self.wake(id);
         id
     }
 
@@ -258,7 +279,7 @@ impl Calls {
         if self.shared.borrow().reached_limits.record("inbox_bytes_max", is_overflowing) {
             return self.end(call, Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory)));
         }
-        self.ready.push_back(call);
+        self.wake(call);
     }
 
     /// The transport has consumed `bytes` of replies, which may end the backpressure.
@@ -268,7 +289,8 @@ impl Calls {
         let had_backpressure = inbox.has_backpressure();
         inbox.unread_bytes = inbox.unread_bytes.saturating_sub(bytes);
         if had_backpressure && !inbox.has_backpressure() {
-            self.ready.push_back(call);
+            drop(inbox);
+            self.wake(call);
         }
     }
 
@@ -376,8 +398,10 @@ impl Calls {
             }
             (Some(Recipient::Call(call)), completion) => {
                 if let Some(task) = self.tasks.get(&call) {
+                    task.inbox.borrow_mut().memory.add(completion.size());
                     task.inbox.borrow_mut().completions.push((request, completion));
-                    self.ready.push_back(call);
+                    drop(shared);
+                    self.wake(call);
                 }
             }
             _ => {}

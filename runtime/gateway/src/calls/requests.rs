@@ -1,7 +1,7 @@
 //! The requests that a call sends to the cluster: reads and writes of the store, watches, and administration.
 
 use super::{
-    call::Call,
+    call::{Call, MESSAGE_WORK, translating},
     inbox::Completion,
     state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, Shared},
 };
@@ -17,7 +17,11 @@ use iosdb_core::{
     client::{ExecutionMode, Outcome},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
 };
-use std::{future::poll_fn, pin::pin, task::Poll};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    task::{Poll, ready},
+};
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 pub const REQUEST_TIMEOUT: Span = Span::secs(7);
@@ -146,7 +150,9 @@ impl Call {
     /// Lets the member send `credit` more bytes of a watch's events, and asks for a progress notification.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
         let request = ClientRequest::new(watch.0, Body::WatchCredit { credit });
-        self.shared.borrow_mut().sessions.send(watch_connection(self.id), request);
+        let shared = &mut *self.shared.borrow_mut();
+        shared.slice.work += MESSAGE_WORK;
+        shared.sessions.send(watch_connection(self.id), request);
     }
 
     pub fn unwatch(&self, watch: RequestId) {
@@ -161,15 +167,19 @@ impl Call {
     pub(super) fn start_request(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.new_request(Recipient::Call(self.id));
+        shared.slice.work += MESSAGE_WORK;
         send(shared, id);
         id
     }
 
     pub(super) async fn completion(&self, request: RequestId) -> Completion {
         poll_fn(|_| {
-            let completions = &mut self.inbox.borrow_mut().completions;
-            let index = completions.iter().position(|(id, _)| *id == request);
-            index.map_or(Poll::Pending, |index| Poll::Ready(completions.swap_remove(index).1))
+            let inbox = &mut *self.inbox.borrow_mut();
+            let Some(index) = inbox.completions.iter().position(|(id, _)| *id == request) else { return Poll::Pending };
+            let bytes = inbox.completions[index].1.size();
+            ready!(self.poll_spend(translating(bytes)));
+            inbox.memory.remove(bytes);
+            Poll::Ready(inbox.completions.swap_remove(index).1)
         })
         .await
     }

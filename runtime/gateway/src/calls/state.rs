@@ -12,11 +12,7 @@ use crate::{
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{
-    Caller, Span, Time,
-    client::Outcome,
-    fair::{Shares, TokenBuckets},
-};
+use iosdb_core::{Caller, Span, Time, client::Outcome, fair::Shares, work::Work};
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +42,16 @@ pub(super) enum Recipient {
     Compactor,
 }
 
+/// One poll of a call.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Slice {
+    pub work: Work,
+    /// The call has yielded for its next piece of work, so that piece may have any size.
+    pub is_resumed: bool,
+    /// The call has more to do, and must be polled again.
+    pub has_yielded: bool,
+}
+
 pub(super) struct Shared {
     pub now: Time,
     /// The scheme of the members' URLs for etcd clients.
@@ -59,8 +65,7 @@ pub(super) struct Shared {
     pub calls: Shares,
     /// The bytes that the calls of each tenant have reserved for large requests and replies.
     pub reserved_bytes: Shares,
-    /// Limits the time that the gateway spends on decoding each tenant's JSON.
-    pub decoding: TokenBuckets,
+    pub slice: Slice,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -86,7 +91,7 @@ impl Shared {
             reached_limits,
             calls: Shares::default(),
             reserved_bytes: Shares::default(),
-            decoding: TokenBuckets::default(),
+            slice: Slice::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),

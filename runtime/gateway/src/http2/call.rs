@@ -13,6 +13,7 @@ use crate::{
 use bytes::{Buf, Bytes, BytesMut};
 use h2::{RecvStream, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header::CONTENT_TYPE};
+use iosdb_core::work::{self, Work};
 use std::{
     collections::VecDeque,
     task::{Context, Poll},
@@ -148,13 +149,12 @@ impl Stream {
                 .is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
     }
 
-    /// Decompresses and delivers the waiting message, and delivers the uncompressed messages after it. Returns the cost
-    /// of this work, measured in bytes.
-    pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
+    /// Decompresses and delivers the waiting message, and the uncompressed messages after it. Returns the work.
+    pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> Work {
         let length = self.message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut decompressed) = (self.buffer.split_to(length), Vec::new());
         let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
-        let cost = GZIP_SETUP_COST + length + decompressed.len();
+        let cost = 4 * work::copying(GZIP_SETUP_COST + length + decompressed.len());
         let result = result.and_then(|()| {
             self.awaits_request = false;
             events.push(Event::Message { stream, message: decompressed.into() });

@@ -29,7 +29,10 @@ use h2::{
     server::{self, Handshake},
 };
 use http::Response;
-use iosdb_core::{Span, Time};
+use iosdb_core::{
+    Span, Time,
+    work::{self, Work},
+};
 use std::{
     collections::BTreeMap,
     pin::Pin,
@@ -284,8 +287,9 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn needs_decompression(&self) -> bool {
+    fn needs_conversion(&self) -> bool {
         self.calls.values().any(call::Stream::needs_decompression)
+            || self.plain.values().any(|plain| plain.exchange.needs_rendering())
     }
 
     fn allow_decompression(&mut self, stream: u32, is_allowed: bool) -> bool {
@@ -294,12 +298,20 @@ impl Protocol for Http2Connection {
         call.needs_decompression()
     }
 
-    fn decompress(&mut self, budget: &mut usize, events: &mut Vec<Event>) {
+    fn convert(&mut self, budget: Work, events: &mut Vec<Event>) -> Work {
+        let mut work = 0;
         for (number, stream) in &mut self.calls {
-            if *budget > 0 && stream.needs_decompression() {
-                *budget = budget.saturating_sub(stream.decompress(*number, events));
+            while work < budget && stream.needs_decompression() {
+                work += stream.decompress(*number, events);
             }
         }
+        // The stream with the least to render goes first, so that a busy watch cannot starve the calls beside it.
+        let waiting = self.plain.values_mut().map(|plain| &mut plain.exchange).filter(|it| it.needs_rendering());
+        work + waiting.min_by_key(|it| it.unrendered_bytes).map_or(0, |exchange| exchange.render(budget))
+    }
+
+    fn polling_work(&self) -> Work {
+        work::SEARCH + 2 * work::VISIT * (self.calls.len() + self.plain.len()) as Work
     }
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {

@@ -23,7 +23,7 @@ mod undo;
 mod watches;
 
 use crate::{
-    calls::{Call, CallFuture, Need},
+    calls::{Call, CallFuture, Need, translating},
     error::{self, Error},
     messages::mvccpb::KeyValue,
 };
@@ -154,6 +154,7 @@ async fn transaction<Q: Message + Default>(
     let request = call.request().await?;
     let bytes = transactions::decoded_bytes(&request)?;
     call.hold(bytes)?;
+    call.spend(translating(bytes)).await;
     serve(&call, decode(request)?).await
 }
 

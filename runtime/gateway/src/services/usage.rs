@@ -16,8 +16,7 @@ use iosdb_core::{
 use iosdb_store::{Measure, Operation, OperationReply, SEARCH_BYTES_MAX, SizeQuery, SizeRow};
 use prost::Message;
 
-/// The maximum number of rows in a page. The gateway encodes a whole page as JSON without yielding, so a large page
-/// would delay other calls.
+/// The maximum number of rows in a page.
 const ROWS_MAX: u32 = 1000;
 
 pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {

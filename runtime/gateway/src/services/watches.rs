@@ -11,7 +11,7 @@
 
 use super::{decode, key_value, keys, request};
 use crate::{
-    calls::{Call, CallEvent},
+    calls::{Call, CallEvent, translating},
     error::{self, Code, Error},
     ids::RequestId,
     messages::{
@@ -476,6 +476,10 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
     let (mut events, mut size, held_bytes) = (Vec::new(), 0, payloads.iter().map(Bytes::len).sum());
     call.charge_memory(held_bytes);
     for payload in payloads {
+        // A single payload was paid for when it arrived.
+        if payloads.len() > 1 {
+            call.spend(translating(payload.len())).await;
+        }
         let mut encoded = call.encoded_events(payload, encode_events);
         let mut end = if wants_fragments { 0 } else { encoded.len() };
         while end < encoded.len() {

@@ -225,17 +225,29 @@ fn a_long_event_is_one_line() {
 /// A body with many JSON objects is expensive to decode. The gateway refuses a body with too many objects, and delays
 /// further complex bodies after a large one.
 #[test]
-fn complex_bodies_are_bounded_in_size_and_rate() {
+fn complex_bodies_are_bounded() {
     let mut client = JsonClient::new();
     let body = |objects| format!(r#"{{"key": "aw==", "unknown": [{}0]}}"#, "{},".repeat(objects));
-    assert!(client.post("/v3/kv/put", "", &body(70_000)).1.contains("request is too large"));
-    assert_eq!(client.post("/v3/kv/put", "", &body(50_000)).0, 200);
-    assert_eq!(client.post("/v3/kv/put", "", &body(1)).0, 200);
-    let next = body(100);
-    client.send(&format!("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{next}", next.len()));
-    assert_eq!(client.received, "");
-    client.world.wait(Span::secs(1));
-    assert_eq!(client.take().0, 200);
+    assert!(client.post("/v3/kv/put", "", &body(17_000)).1.contains("request is too large"));
+    assert_eq!(client.post("/v3/kv/put", "", &body(16_000)).0, 200);
+}
+
+#[test]
+fn a_long_reply_is_rendered_over_many_turns() {
+    let mut client = JsonClient::new();
+    client.world.reconnect_with(crate::Limits { work_per_turn: 1, ..Default::default() });
+    client.world.gateway.connect(CONNECTION);
+    (0..100).for_each(|number| _ = client.world.put(&number.to_string(), &"v".repeat(10 * number)));
+    let (world, body) = (&mut client.world, r#"{"key":"AA==","range_end":"AA=="}"#);
+    let request = format!("POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    world.gateway.receive(CONNECTION, request.as_bytes());
+    for _ in 0..100 {
+        world.gateway.turn(world.now, world.member());
+        world.serve_requests();
+        assert!(world.gateway.is_active() && world.gateway.take_output(CONNECTION).is_empty());
+    }
+    let found: Value = serde_json::from_str(&client.take().1).unwrap();
+    assert_eq!(found["kvs"][99]["value"], "dnZ2".repeat(330));
 }
 
 #[test]

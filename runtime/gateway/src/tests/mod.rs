@@ -157,7 +157,7 @@ impl World {
             let is_idle = !self.serve_watches() && is_idle;
             let output = self.gateway.take_output(CONNECTION);
             self.client.receive(&output);
-            if is_idle && output.is_empty() {
+            if is_idle && output.is_empty() && !self.gateway.is_active() {
                 return;
             }
         }

@@ -303,9 +303,10 @@ fn decompression_is_limited_per_turn() {
     let turn = |()| {
         assert!(world.gateway.is_active());
         world.gateway.turn(world.now, world.member());
+        assert!(world.gateway.memory() < 5 << 20);
         world.serve_requests()
     };
-    assert_eq!([(); 3].map(turn), [4, 4, 2]);
+    assert_eq!([(); 5].map(turn), [2; 5]);
 }
 
 #[test]

@@ -94,6 +94,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     // The lowest value leaves room for an operation on one key. Runs with watch requests get a higher limit.
     limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
+    limit("gateway_work_per_turn", 1..=16_384, Cost::Nothing),
 ];
 
 /// The key of a gateway's limit consists of this prefix, followed by the name of the field.

@@ -288,6 +288,7 @@ record! { Cluster {
     "gateway_fragment_bytes" => gateway_limits.fragment_bytes;
     "gateway_refresh_batch_max" => gateway_limits.refresh_batch_max;
     "gateway_ended_watches_max" => gateway_limits.ended_watches_max;
+    "gateway_work_per_turn" => gateway_limits.work_per_turn;
     "gateway_output_bytes_max" => gateway_limits.output_bytes_max;
     "gateway_session_requests_max" => gateway_limits.session_requests_max;
     "gateway_sessions_max" => gateway_limits.sessions_max;

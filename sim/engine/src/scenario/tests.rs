@@ -167,7 +167,8 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          cached_reply_bytes, batch_reply_bytes, reply_bytes, range_keys, request_keys, deletion_bytes, \
          expired_keys, scanned_changes, authors, client_in_flight, client_operations, watch_credit, \
          gateway_unread_bytes_max, gateway_watch_credit_bytes, gateway_fragment_bytes, gateway_refresh_batch_max, \
-         gateway_ended_watches_max, gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \
+         gateway_ended_watches_max, gateway_work_per_turn, \
+         gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \
          gateway_calls_max, gateway_inbox_bytes_max, gateway_reply_bytes_max",
     );
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
